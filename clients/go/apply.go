@@ -15,6 +15,9 @@ type Op struct {
 	change    *pb.Change
 	// Either is nil, or the key of a get or a receipt.
 	get, receipt []byte
+	receiptTTLMs uint64
+	// mistake is why the operation is invalid, or nil.
+	mistake *Error
 }
 
 // IfEquals requires that a key has this value. Nil stands for an absent key, as in the result of a read.
@@ -45,7 +48,7 @@ func IfAtMost(key []byte, bound int64) Op {
 	return Op{condition: &pb.Condition{Key: bytes.Clone(key), Test: &pb.Condition_AtMost{AtMost: bound}}}
 }
 
-// Put sets the value of a key.
+// Put sets the value of a key, and removes its deadline.
 func Put(key, value []byte) Op {
 	return Op{change: &pb.Change{Key: bytes.Clone(key), Action: putOf(bytes.Clone(value))}}
 }
@@ -77,7 +80,8 @@ func Max(key []byte, number int64) Op {
 func Get(key []byte) Op { return Op{get: present(bytes.Clone(key))} }
 
 // Receipt records the outcome in a new key, which must be unique to this transaction. A later call with the same receipt
-// changes nothing, and returns that outcome. Delete the key once no such call can still be running.
+// changes nothing, and returns that outcome. Delete the key once no such call can still be running, or let it expire
+// with [Op.WithTTL].
 func Receipt(key []byte) Op { return Op{receipt: present(bytes.Clone(key))} }
 
 // KeyState is a key with its value and version.
@@ -111,7 +115,26 @@ func (a Applied) State(key []byte) (KeyState, error) {
 			Hint:    "do not make the changes again; read the keys for their current values",
 		}
 	}
-	return KeyState{}, fmt.Errorf("cribwork: the transaction has no Get, Add, Min or Max for the key %.100q", key)
+	return KeyState{}, fmt.Errorf("cribwork: the transaction has no Get, Add, Min or Max for the key %s", brief(key))
+}
+
+// Result is the result of [DB.Exec].
+type Result struct {
+	Applied
+	// Numbers has the number of each [Append], in the order of the operations. If Repeated is set, it is empty once
+	// garbage collection has passed the commit.
+	Numbers []int64
+
+	states []*pb.KeyState
+}
+
+// Item is like [Applied.State], but also returns the deadline.
+func (r Result) Item(key []byte) (Item, error) {
+	if i := slices.IndexFunc(r.states, func(state *pb.KeyState) bool { return bytes.Equal(state.Key, key) }); i >= 0 {
+		return itemOf(r.states[i]), nil
+	}
+	_, err := r.State(key)
+	return Item{}, err
 }
 
 // UnmetError says that a condition did not hold, so nothing has changed.
@@ -124,19 +147,29 @@ type UnmetError struct {
 	Repeated bool
 }
 
-func (e *UnmetError) Error() string {
-	return fmt.Sprintf("cribwork: condition %d does not hold for the key %.100q", e.Condition, e.Found.Key)
+func (e *UnmetError) Error() string { return "cribwork: " + e.summary() }
+
+func (e *UnmetError) summary() string {
+	return fmt.Sprintf("condition %d does not hold for the key %s", e.Condition, brief(e.Found.Key))
 }
 
 // Apply checks all conditions and makes all changes, atomically and in one request. The conditions test the state
 // before the transaction; if one does not hold, the error is an [*UnmetError].
 //
 // A request whose response is lost is repeated only if it has a [Receipt], or no changes. Otherwise Apply fails with
-// [ErrOutcomeUnknown].
+// [ErrOutcomeUnknown]. A request has at most 1 MiB.
 func (db *DB) Apply(ctx context.Context, ops ...Op) (Applied, error) {
+	result, err := db.Exec(ctx, ops...)
+	return result.Applied, err
+}
+
+// Exec is like [DB.Apply], but also returns the numbers of appends and the deadlines of keys.
+func (db *DB) Exec(ctx context.Context, ops ...Op) (Result, error) {
 	request, effect := &pb.ApplyRequest{Keyspace: db.keyspace}, reads
 	for _, op := range ops {
 		switch {
+		case op.mistake != nil:
+			return Result{}, op.mistake
 		case op.condition != nil:
 			request.Conditions = append(request.Conditions, op.condition)
 		case op.change != nil:
@@ -144,9 +177,9 @@ func (db *DB) Apply(ctx context.Context, ops ...Op) (Applied, error) {
 		case op.get != nil:
 			request.Gets = append(request.Gets, op.get)
 		case len(op.receipt) == 0 || request.Receipt != nil:
-			return Applied{}, invalid("an operation or a receipt is empty, or there are two receipts")
+			return Result{}, invalid("an operation or a receipt is empty, or there are two receipts")
 		default:
-			request.Receipt = op.receipt
+			request.Receipt, request.ReceiptTtlMs = op.receipt, op.receiptTTLMs
 		}
 	}
 	if request.Receipt != nil {
@@ -156,36 +189,40 @@ func (db *DB) Apply(ctx context.Context, ops ...Op) (Applied, error) {
 	// An older node would ignore the keyspace, and write outside it.
 	if db.keyspace != "" && !db.hasRead.Load() {
 		if _, err := db.Snapshot().read(ctx, c, &pb.ReadRequest{}); err != nil {
-			return Applied{}, err
+			return Result{}, err
 		}
 	}
 	response := new(pb.ApplyResponse)
 	if err := db.call(ctx, c, exchange{methodApply, effect, request, response}); err != nil {
-		return Applied{}, err
+		return Result{}, err
 	}
 	if unmet := response.GetUnmet(); unmet != nil {
-		return Applied{}, &UnmetError{int(unmet.Condition), keyStateOf(unmet.Found), response.Repeated}
+		return Result{}, &UnmetError{int(unmet.Condition), keyStateOf(unmet.Found), response.Repeated}
 	}
 	if response.Outcome == nil {
-		return Applied{}, unknown(violation("has no outcome"))
+		return Result{}, unknown(violation("has no outcome"))
 	}
-	applied := Applied{CommitTimestamp: response.GetApplied().GetCommitTs(), Repeated: response.Repeated}
-	states := response.GetApplied().GetKeys()
-	if applied.Repeated {
+	applied := response.GetApplied()
+	result := Result{Applied: Applied{CommitTimestamp: applied.GetCommitTs(), Repeated: response.Repeated}, states: applied.GetKeys()}
+	if result.Repeated {
 		// A receipt does not keep the states. Returning the error of this read would say that nothing has changed.
-		states, _ = db.SnapshotAt(applied.CommitTimestamp).states(ctx, c, reportedKeys(request))
+		result.states, _ = db.SnapshotAt(result.CommitTimestamp).states(ctx, c, reportedKeys(request))
 	}
-	for _, state := range states {
-		applied.Keys = append(applied.Keys, keyStateOf(state))
+	for _, state := range result.states {
+		result.Keys = append(result.Keys, keyStateOf(state))
 	}
-	return applied, nil
+	for _, number := range applied.GetNumbers() {
+		result.Numbers = append(result.Numbers, int64(number))
+	}
+	return result, nil
 }
 
 // reportedKeys returns the keys whose states the response to a request has, in order.
 func reportedKeys(request *pb.ApplyRequest) [][]byte {
 	keys := slices.Clone(request.Gets)
 	for _, change := range request.Changes {
-		if !replaces(change) {
+		switch withoutTTL(change).Action.(type) {
+		case *pb.Change_Add, *pb.Change_Min, *pb.Change_Max:
 			keys = append(keys, change.Key)
 		}
 	}

@@ -17,6 +17,7 @@ const (
 	methodRead   = "/cribwork.coordinator.Coordinator/Read"
 	methodCommit = "/cribwork.coordinator.Coordinator/Commit"
 	methodApply  = "/cribwork.coordinator.Coordinator/Apply"
+	methodWait   = "/cribwork.coordinator.Coordinator/Wait"
 	methodFollow = "/cribwork.feed.Feed/Follow"
 
 	// attemptTimeout is the time for a call's first attempt. It doubles after every second attempt that has used it
@@ -89,16 +90,21 @@ type outcome struct {
 
 // call sends a request until it has a response, a final error, or no time left.
 func (db *DB) call(ctx context.Context, c clock, e exchange) error {
+	_, err := db.callNotingLoss(ctx, c, e)
+	return err
+}
+
+// callNotingLoss is like call, and also says whether a write was lost before the response.
+func (db *DB) callNotingLoss(ctx context.Context, c clock, e exchange) (wasLost bool, err error) {
 	// A client that the program has dropped is closed.
 	defer runtime.KeepAlive(db)
-	size := proto.Size(e.request)
-	if size > requestBytesMax {
-		return invalid("the request has %d bytes; the limit of a transaction is 8 MiB", size)
+	size, err := checkedSize(e.request)
+	if err != nil {
+		return false, err
 	}
 	timeout := attemptTimeout + min(time.Duration(size/bytesPerExtraSecond)*time.Second, extraTimeMax)
 	pauses := backoff{pauseMin, pauseMax}
 	timeouts := 0
-	wasLost := false
 	// An attempt that the caller has cut short says less than the obstacle before it, so the error names both.
 	obstacle := c.obstacle
 	var cutShort, final *Error
@@ -109,7 +115,7 @@ func (db *DB) call(ctx context.Context, c clock, e exchange) error {
 		}
 		result := db.pool.attempt(ctx, c, e, timeout)
 		if result.failure == nil {
-			return nil
+			return wasLost, nil
 		}
 		wasLost = wasLost || e.effect != reads && result.wasSent && !result.failure.isRefusal()
 		if !result.failure.isRetryable() || wasLost && e.effect == writes {
@@ -129,9 +135,17 @@ func (db *DB) call(ctx context.Context, c clock, e exchange) error {
 		db.pause(ctx, c, pauses.take())
 	}
 	if wasLost {
-		return unknown(final)
+		return true, unknown(final)
 	}
-	return final
+	return false, final
+}
+
+func checkedSize(request proto.Message) (int, error) {
+	size := proto.Size(request)
+	if size > requestBytesMax {
+		return 0, invalid("the request has %d bytes; the limit of a transaction is 8 MiB", size)
+	}
+	return size, nil
 }
 
 // attempt sends a request once, and tells the link what that has shown.

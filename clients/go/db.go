@@ -18,6 +18,9 @@
 //
 // Calls retry and move to other nodes until their context ends. After any error except [ErrOutcomeUnknown], nothing has
 // changed.
+//
+// A transaction can also write values that expire ([Txn.PutWithTTL]), append to a log ([Txn.Append]), and wait for a
+// change ([Txn.Wait]). Package cribworktest starts a node for tests.
 package cribwork
 
 import (
@@ -45,7 +48,8 @@ type Config struct {
 	Keyspace string
 	// TLS is nil for plaintext. See [LoadTLS].
 	TLS *tls.Config
-	// Timeout limits each call, with its retries, if its context has no deadline. All of [DB.Run] is one call.
+	// Timeout limits each call, with its retries, if its context has no deadline. All of [DB.Run] is one call,
+	// unless it waits: see [Txn.Wait].
 	Timeout time.Duration
 	// NoProxy ignores the web proxy that HTTPS_PROXY names. Connections to this machine never use it.
 	NoProxy bool
@@ -78,7 +82,8 @@ func Open(config Config) (*DB, error) {
 	return db, nil
 }
 
-// Close ends all feeds, and closes each connection once its requests have returned. Later calls fail with [ErrClosed].
+// Close ends all feeds and waits, and closes each connection once its requests have returned. Later calls fail with
+// [ErrClosed].
 func (db *DB) Close() { db.pool.close() }
 
 // LoadTLS reads ca.crt, user.USER.crt and user.USER.key from a directory, as the command's --certs-dir and --user do.

@@ -37,6 +37,12 @@ var (
 	ErrKeyspaceNotFound = errors.New("the keyspace does not exist")
 	// ErrUnsupported means that some node runs a release without this call.
 	ErrUnsupported = errors.New("a node runs an older release")
+	// ErrLogDamaged means that a log's counter is not an integer from 0 up, or that the key of its next entry has a value.
+	ErrLogDamaged = errors.New("the counter of a log does not match its entries")
+	// ErrTooManyWaiters means that the nodes, or the user, have reached their limit of calls of [Txn.Wait].
+	ErrTooManyWaiters = errors.New("too many transactions are waiting")
+	// ErrCursorLost means that another consumer has opened a cursor, or that it has been deleted.
+	ErrCursorLost = errors.New("the consumer has lost its cursor")
 	// ErrClosed means that the client or the feed is closed, or that the transaction has ended.
 	ErrClosed = errors.New("closed")
 )
@@ -51,15 +57,20 @@ const (
 
 var kinds = map[string]error{
 	"CW-AUTH-DENIED":            ErrDenied,
+	"CW-FEED-FENCED":            ErrCursorLost,
 	"CW-FEED-HISTORY-DESTROYED": ErrHistoryDestroyed,
+	"CW-FEED-NO-CURSOR":         ErrCursorLost,
 	"CW-FEED-TOO-OLD":           ErrTooOld,
 	"CW-FEED-UNSUPPORTED":       ErrUnsupported,
 	"CW-KEYSPACE-NOT-FOUND":     ErrKeyspaceNotFound,
 	"CW-KEYSPACE-UNSUPPORTED":   ErrUnsupported,
+	"CW-LOG-COUNTER":            ErrLogDamaged,
+	"CW-LOG-ENTRY-TAKEN":        ErrLogDamaged,
 	"CW-ONESHOT-TOO-LARGE":      ErrInvalid,
 	"CW-ONESHOT-UNSUPPORTED":    ErrUnsupported,
 	"CW-SERVER-NOT-AGREED":      ErrUnsupported,
 	"CW-TXN-TOO-OLD":            ErrTooOld,
+	"CW-WAIT-LIMIT":             ErrTooManyWaiters,
 	codeNotInteger:              ErrNotInteger,
 	codeOverflow:                ErrOverflow,
 }
@@ -131,7 +142,22 @@ func fromNode(err error, trailer metadata.MD) *Error {
 		return nil
 	}
 	found := status.Convert(err)
+	if found.Code() == codes.InvalidArgument && unknownActionForm.MatchString(found.Message()) {
+		return needsUpgrade("a time to live, an append, or a condition in a transaction")
+	}
 	return coded(found.Code(), code, found.Message(), first("cribwork-hint"))
+}
+
+// To an older node, a change of a newer kind seems to have no action. This client sends none that really has none.
+var unknownActionForm = regexp.MustCompile(`change \d+ needs put, delete`)
+
+func needsUpgrade(what string) *Error {
+	return &Error{
+		Message: "a node runs an older release, and all nodes must be upgraded for " + what,
+		Hint:    "upgrade all nodes, and turn hold_features off",
+		kind:    ErrUnsupported,
+		status:  codes.Unimplemented,
+	}
 }
 
 func coded(status codes.Code, code, message, hint string) *Error {

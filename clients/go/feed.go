@@ -54,6 +54,8 @@ type Feed struct {
 	prefix   []byte
 	spans    []*pb.Span
 	position Position
+	// deadline is that of the last event.
+	deadline time.Time
 	// pending is the rest of the last response.
 	pending *pb.FollowResponse
 
@@ -78,27 +80,11 @@ func (db *DB) Follow(ctx context.Context, options FeedOptions) (*Feed, error) {
 		return nil, err
 	}
 	c := db.clock(ctx)
-	f := &Feed{db: db, position: options.After, turn: rand.N(len(db.pool.endpoints))}
-	if db.keyspace != "" {
-		response, err := db.Snapshot().read(ctx, c, &coordinatorpb.ReadRequest{})
-		if err != nil {
-			return nil, err
-		}
-		if f.prefix = response.KeyspacePrefix; len(options.Spans) == 0 {
-			options.Spans = []Span{{}}
-		}
+	prefix, err := db.feedPrefix(ctx, c)
+	if err != nil {
+		return nil, err
 	}
-	for _, span := range options.Spans {
-		outer := &pb.Span{Start: slices.Concat(f.prefix, span.Start), End: slices.Concat(f.prefix, span.End)}
-		if len(span.End) == 0 {
-			outer.End = Prefix(f.prefix).End
-		}
-		f.spans = append(f.spans, outer)
-	}
-	f.life, f.end = context.WithCancel(db.pool.life)
-	// A feed that the program has dropped is closed. Its streams have no reference to it.
-	runtime.AddCleanup(f, func(end context.CancelFunc) { end() }, f.end)
-	f.reset()
+	f := db.newFeed(prefix, outerSpans(prefix, options.Spans), options.After)
 	if f.position == (Position{}) {
 		ctx, cancel := context.WithDeadline(ctx, c.deadline)
 		defer cancel()
@@ -109,6 +95,44 @@ func (db *DB) Follow(ctx context.Context, options FeedOptions) (*Feed, error) {
 	}
 	return f, nil
 }
+
+// feedPrefix returns what the keys of the keyspace start with in a feed.
+func (db *DB) feedPrefix(ctx context.Context, c clock) ([]byte, error) {
+	if db.keyspace == "" {
+		return nil, nil
+	}
+	response, err := db.Snapshot().read(ctx, c, &coordinatorpb.ReadRequest{})
+	return response.GetKeyspacePrefix(), err
+}
+
+// outerSpans puts the prefix of a keyspace before spans.
+func outerSpans(prefix []byte, spans []Span) (outer []*pb.Span) {
+	if len(prefix) > 0 && len(spans) == 0 {
+		spans = []Span{{}}
+	}
+	for _, span := range spans {
+		end := slices.Concat(prefix, span.End)
+		if len(span.End) == 0 {
+			end = Prefix(prefix).End
+		}
+		outer = append(outer, &pb.Span{Start: slices.Concat(prefix, span.Start), End: end})
+	}
+	return outer
+}
+
+// newFeed does not connect.
+func (db *DB) newFeed(prefix []byte, spans []*pb.Span, after Position) *Feed {
+	f := &Feed{db: db, prefix: prefix, spans: spans, position: after, turn: rand.N(len(db.pool.endpoints))}
+	f.life, f.end = context.WithCancel(db.pool.life)
+	// A feed that the program has dropped is closed. Its streams have no reference to it.
+	runtime.AddCleanup(f, func(end context.CancelFunc) { end() }, f.end)
+	f.reset()
+	return f
+}
+
+// Deadline returns when the value of the last event that [Feed.Next] has returned expires. It is the zero time if the
+// value does not expire, or if the event is not a put. Soon after the deadline, the feed has a deletion.
+func (f *Feed) Deadline() time.Time { return f.deadline }
 
 // Position returns the position after the last event that [Feed.Next] has returned.
 func (f *Feed) Position() Position { return f.position }
@@ -132,7 +156,7 @@ func (f *Feed) Next(ctx context.Context) (Event, error) {
 			return f.deliver(changes[0]), nil
 		}
 		if response := f.pending; response.GetCheckpoint() != 0 {
-			f.pending = nil
+			f.pending, f.deadline = nil, time.Time{}
 			f.position = Position{Timestamp: response.Checkpoint, Cluster: response.ClusterId, History: response.HistoryId}
 			return Event{Position: f.position}, nil
 		}
@@ -151,6 +175,7 @@ func (f *Feed) deliver(wire *pb.Change) Event {
 	if !wire.Deleted {
 		change.Value = present(wire.Value)
 	}
+	f.deadline = deadlineOf(wire.DeadlineMs)
 	f.position = Position{wire.CommitTs, f.position.Cluster, f.pending.HistoryId, wire.StartTs, string(key)}
 	return Event{change, f.position}
 }
@@ -216,12 +241,7 @@ func (f *Feed) open() *Error {
 	}
 	p := f.position
 	request := &pb.FollowRequest{Spans: f.spans, ClusterId: p.Cluster, HistoryId: p.History, Identified: p.Cluster != 0}
-	if p != (Position{}) {
-		request.After = &pb.Position{Ts: p.Timestamp}
-	}
-	if p.startTS != 0 {
-		request.After.StartTs, request.After.Key = p.startTS, slices.Concat(f.prefix, []byte(p.key))
-	}
+	request.After = p.outer(f.prefix)
 	if f.db.keyspace != "" {
 		request.Scope = pb.Scope_SCOPE_KEYSPACE
 	}

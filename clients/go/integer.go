@@ -32,7 +32,7 @@ func decimal(number int64) []byte { return strconv.AppendInt(nil, number, 10) }
 func evaluate(value []byte, changes []*pb.Change) ([]byte, error) {
 	for _, change := range changes {
 		var err error
-		switch action := change.Action.(type) {
+		switch action := withoutTTL(change).Action.(type) {
 		case *pb.Change_Put:
 			value = append([]byte{}, action.Put...)
 		case *pb.Change_Delete:

@@ -24,6 +24,8 @@ type pool struct {
 	mutex     sync.Mutex
 	endpoints []endpoint
 	turn      int
+	// waitTurn is the turn of the polls, and pollsMax how many of them share a connection.
+	waitTurn, pollsMax int
 }
 
 type endpoint struct {
@@ -33,6 +35,7 @@ type endpoint struct {
 	avoidFor time.Duration
 	// timeouts counts the connections in a row that were not made in time.
 	timeouts int
+	waits    waitEndpoint
 }
 
 func (e *endpoint) isAvoided(now time.Time) bool { return now.Sub(e.failedAt) < e.avoidFor }
@@ -47,7 +50,8 @@ func (e *endpoint) precedes(other *endpoint) bool {
 }
 
 func newPool(config Config) *pool {
-	p := &pool{dialer: newDialer(config), turn: rand.N(len(config.Endpoints))}
+	p := &pool{dialer: newDialer(config), turn: rand.N(len(config.Endpoints)), pollsMax: pollsPerLinkMax}
+	p.waitTurn = p.turn
 	p.life, p.end = context.WithCancel(context.Background())
 	for _, address := range config.Endpoints {
 		p.endpoints = append(p.endpoints, endpoint{address: address})

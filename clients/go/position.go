@@ -1,10 +1,14 @@
 package cribwork
 
 import (
+	"bytes"
 	"encoding/hex"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
+
+	pb "cribwork.invalid/cribwork.git/clients/go/proto/feedpb"
 )
 
 // Position is a point in the order of a feed. Store its text to resume there.
@@ -51,6 +55,22 @@ func (p Position) String() string {
 		text += fmt.Sprintf("/%d/%x", p.startTS, p.key)
 	}
 	return text
+}
+
+// outer returns the position as a node takes it, with the prefix of the keyspace. The zero value gives nil.
+func (p Position) outer(prefix []byte) *pb.Position {
+	switch {
+	case p == (Position{}):
+		return nil
+	case p.startTS == 0:
+		return &pb.Position{Ts: p.Timestamp}
+	}
+	return &pb.Position{Ts: p.Timestamp, StartTs: p.startTS, Key: slices.Concat(prefix, []byte(p.key))}
+}
+
+// positionOf is the reverse of [Position.outer].
+func positionOf(outer *pb.Position, prefix []byte) Position {
+	return Position{Timestamp: outer.GetTs(), startTS: outer.GetStartTs(), key: string(bytes.TrimPrefix(outer.GetKey(), prefix))}
 }
 
 // MarshalText implements [encoding.TextMarshaler].

@@ -2,10 +2,11 @@ package cribwork
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
+	"math"
 	"sync"
 	"time"
 
@@ -26,13 +27,18 @@ const (
 type Txn struct {
 	snapshot Snapshot
 
-	mutex    sync.Mutex
-	stage    stage
-	keys     map[string]keyUse
-	spans    []*pb.Span
-	commitTS uint64
-	// isTooOld is set once garbage collection has refused a read.
-	isTooOld bool
+	mutex sync.Mutex
+	stage stage
+	keys  map[string]keyUse
+	spans []*pb.Span
+	// conditions and appends are in the order of their calls.
+	conditions, appends []*pb.Change
+	// mistake is why the first invalid change or condition fails the transaction.
+	mistake   *Error
+	isWaiting bool
+	commitTS  uint64
+	// numbers has those of the appends, once they have committed.
+	numbers []uint64
 }
 
 // stage says whether the function of a transaction has returned, and with what.
@@ -56,7 +62,7 @@ type keyUse struct {
 func (u keyUse) replaces() bool { return len(u.changes) > 0 && replaces(u.changes[0]) }
 
 func replaces(change *pb.Change) bool {
-	_, isPut := change.Action.(*pb.Change_Put)
+	_, isPut := withoutTTL(change).Action.(*pb.Change_Put)
 	return isPut || change.GetDelete()
 }
 
@@ -65,9 +71,10 @@ func replaces(change *pb.Change) bool {
 // from a single-use iterator is an effect: collect them before Run.
 //
 // The context's deadline, or else [Config.Timeout], limits all runs together, with their reads and their commits.
+// [Txn.Wait] is an exception.
 //
-// A commit has at most 10,000 changes, 10,000 keys and spans that were read, and 8 MiB. One key has at most 1,023
-// changes and, with its value, 1 MiB. Past a limit, Run fails with [ErrInvalid].
+// A commit has at most 10,000 changes and conditions, 10,000 keys and spans that were read, and 8 MiB. One key has at
+// most 1,023 changes, and a value 6 MiB. Past a limit, Run fails with [ErrInvalid].
 //
 // A commit whose response is lost is repeated, and takes effect at most once. If no node reports its outcome in time,
 // Run fails with [ErrOutcomeUnknown].
@@ -75,10 +82,23 @@ func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
 	c := db.clock(ctx)
 	pauses := backoff{conflictPauseMin, conflictPauseMax}
 	var ticket *pb.Ticket
+	var wakeUps uint32
 	for {
 		run := c
 		tx := &Txn{snapshot: Snapshot{db: db, shared: &run}, keys: map[string]keyUse{}}
 		err := tx.call(fn)
+		if tx.mistake != nil && (err == nil || tx.waits(err)) {
+			return tx.mistake
+		}
+		if tx.waits(err) {
+			if err := tx.awaitChange(ctx, wakeUps); err != nil {
+				return err
+			}
+			// The time before a wait gives the next run no priority, and takes none of its own.
+			c, pauses, ticket = db.clock(ctx), backoff{conflictPauseMin, conflictPauseMax}, nil
+			wakeUps = min(wakeUps, math.MaxUint32-1) + 1
+			continue
+		}
 		var conflict *pb.Conflict
 		if err == nil {
 			conflict, err = tx.commit(ctx, ticket)
@@ -86,8 +106,9 @@ func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
 		switch {
 		case conflict != nil:
 			ticket = conflict.Ticket
-			c.obstacle = &Error{Code: "CW-CLIENT-CONFLICT", Message: fmt.Sprintf("the key %.100q has changed", conflict.Key)}
-		case tx.isRefusedAsTooOld(err):
+			c.obstacle = &Error{Code: "CW-CLIENT-CONFLICT", Message: "the key " + brief(conflict.Key) + " has changed"}
+		// The error may also come from another snapshot that the function has read.
+		case tx.snapshot.isTooOld.Load() && errors.Is(err, ErrTooOld):
 			c.obstacle = &Error{Message: err.Error()}
 			errors.As(err, &c.obstacle)
 		default:
@@ -130,52 +151,94 @@ func (tx *Txn) checkOpen() error {
 func (tx *Txn) commit(ctx context.Context, ticket *pb.Ticket) (*pb.Conflict, error) {
 	request := &pb.CommitRequest{
 		Keyspace:  tx.snapshot.db.keyspace,
-		ReadKeys:  make([][]byte, 0, len(tx.keys)),
+		ReadKeys:  tx.readKeys(),
 		ReadSpans: tx.spans,
 		Ticket:    ticket,
-		Changes:   make([]*pb.Change, 0, len(tx.keys)),
+		Changes:   make([]*pb.Change, 0, len(tx.conditions)+len(tx.keys)+len(tx.appends)),
 	}
+	// The conditions come first, so that their indexes in the request are those that the caller knows.
+	request.Changes = append(request.Changes, tx.conditions...)
 	for _, use := range tx.keys {
-		if use.wasRead {
-			request.ReadKeys = append(request.ReadKeys, use.key)
-		}
 		request.Changes = append(request.Changes, use.changes...)
 	}
+	request.Changes = append(request.Changes, tx.appends...)
 	if len(request.Changes) == 0 {
 		return nil, nil
 	}
 	var err error
 	if request.ReadTs, err = tx.snapshot.Timestamp(ctx); err != nil {
-		return nil, tx.failed(err)
+		return nil, err
 	}
 	request.Id = make([]byte, idBytes)
 	_, _ = rand.Read(request.Id) // It never fails.
 	response := new(pb.CommitResponse)
 	commit := exchange{methodCommit, writesOnce, request, response}
-	if err := tx.snapshot.db.call(ctx, tx.snapshot.clock(ctx), commit); err != nil {
-		return nil, tx.failed(err)
+	wasLost, err := tx.snapshot.db.callNotingLoss(ctx, tx.snapshot.clock(ctx), commit)
+	if err != nil {
+		return nil, tx.snapshot.failed(err)
 	}
-	if response.Outcome == nil {
-		return nil, unknown(violation("has no outcome"))
-	}
-	tx.mutex.Lock()
-	defer tx.mutex.Unlock()
-	tx.commitTS = response.GetCommitted().GetCommitTs()
-	return response.GetConflict(), nil
+	return tx.conclude(response, wasLost)
 }
 
-func (tx *Txn) failed(err error) error {
-	tx.mutex.Lock()
-	defer tx.mutex.Unlock()
-	tx.isTooOld = tx.isTooOld || errors.Is(err, ErrTooOld)
-	return err
+// conclude takes the response to the commit. wasLost says that an earlier request has had none.
+func (tx *Txn) conclude(response *pb.CommitResponse, wasLost bool) (*pb.Conflict, error) {
+	switch outcome := response.Outcome.(type) {
+	case *pb.CommitResponse_Conflict:
+		return outcome.Conflict, nil
+	case *pb.CommitResponse_Unmet:
+		unmet := &UnmetError{Condition: int(outcome.Unmet.Condition), Found: keyStateOf(outcome.Unmet.Found)}
+		if wasLost {
+			// The lost request may still arrive, and find that the condition holds.
+			return nil, unknown(&Error{Message: "a response was lost, and now " + unmet.summary()})
+		}
+		return nil, unmet
+	case *pb.CommitResponse_Committed:
+		if len(outcome.Committed.Numbers) != len(tx.appends) {
+			return nil, unknown(violation("does not number each append"))
+		}
+		tx.mutex.Lock()
+		defer tx.mutex.Unlock()
+		tx.commitTS, tx.numbers = outcome.Committed.CommitTs, outcome.Committed.Numbers
+		return nil, nil
+	}
+	return nil, unknown(violation("has no outcome"))
 }
 
-// isRefusedAsTooOld is false for the error of another snapshot that the function has read.
-func (tx *Txn) isRefusedAsTooOld(err error) bool {
+// readKeys is for use after the function has returned.
+func (tx *Txn) readKeys() [][]byte {
+	keys := make([][]byte, 0, len(tx.keys))
+	for _, use := range tx.keys {
+		if use.wasRead {
+			keys = append(keys, use.key)
+		}
+	}
+	return keys
+}
+
+// Snapshot returns the snapshot that the transaction reads. Reads through it cause no conflict and end no wait, and they
+// do not see the transaction's own changes. They count against the timeout of [DB.Run].
+func (tx *Txn) Snapshot() *Snapshot { return &tx.snapshot }
+
+// Time returns the time of the transaction's snapshot, on the cluster's clock. The commit is no earlier.
+func (tx *Txn) Time(ctx context.Context) (time.Time, error) { return tx.snapshot.Time(ctx) }
+
+// Expect makes the commit depend on conditions, such as [IfAtLeast]. They test the newest state, without the
+// transaction's own changes. They are not reads, so they cause no conflict. If one does not hold, [DB.Run] does not call
+// the function again, but returns an [*UnmetError].
+func (tx *Txn) Expect(conditions ...Op) {
 	tx.mutex.Lock()
 	defer tx.mutex.Unlock()
-	return tx.isTooOld && errors.Is(err, ErrTooOld)
+	if !tx.takesChanges() {
+		return
+	}
+	for _, op := range conditions {
+		if op.condition == nil {
+			tx.mistake = cmp.Or(tx.mistake, op.mistake, invalid("Expect takes only conditions"))
+			continue
+		}
+		expect := &pb.Change_Expect{Expect: &pb.Condition{Test: op.condition.Test}}
+		tx.conditions = append(tx.conditions, &pb.Change{Key: op.condition.Key, Action: expect})
+	}
 }
 
 // CommitTimestamp is for use after [DB.Run] has returned. It is 0 unless this run has committed changes.
@@ -185,7 +248,7 @@ func (tx *Txn) CommitTimestamp() uint64 {
 	return tx.commitTS
 }
 
-// Put sets the value of a key.
+// Put sets the value of a key, and removes its deadline.
 func (tx *Txn) Put(key, value []byte) { tx.change(key, &pb.Change{Action: putOf(bytes.Clone(value))}) }
 
 // PutInt stores an integer as decimal text.
@@ -216,13 +279,27 @@ func (tx *Txn) Max(key []byte, number int64) {
 
 func putOf(value []byte) *pb.Change_Put { return &pb.Change_Put{Put: value} }
 
+// takesChanges needs the mutex.
+func (tx *Txn) takesChanges() bool {
+	if tx.stage == succeeded {
+		panic("cribwork: a change after the transaction has ended")
+	}
+	return tx.stage == running
+}
+
+// fail keeps the transaction from committing.
+func (tx *Txn) fail(mistake *Error) {
+	tx.mutex.Lock()
+	defer tx.mutex.Unlock()
+	if tx.takesChanges() {
+		tx.mistake = cmp.Or(tx.mistake, mistake)
+	}
+}
+
 func (tx *Txn) change(key []byte, change *pb.Change) {
 	tx.mutex.Lock()
 	defer tx.mutex.Unlock()
-	switch tx.stage {
-	case succeeded:
-		panic("cribwork: a change after the transaction has ended")
-	case abandoned:
+	if !tx.takesChanges() {
 		return
 	}
 	use := tx.use(key)
@@ -251,29 +328,42 @@ func (tx *Txn) GetInt(ctx context.Context, key []byte) (int64, error) {
 	return integer(tx.Get(ctx, key))
 }
 
-// GetMany is like [Txn.Get] for several keys, in one round trip if the values are small.
+// GetItem is like [Txn.Get], but also returns the version and the deadline. If the transaction's own change sets the
+// deadline, the result counts from [Txn.Time], so it is a little early.
+func (tx *Txn) GetItem(ctx context.Context, key []byte) (Item, error) {
+	uses, stored, err := tx.read(ctx, [][]byte{key})
+	if err != nil {
+		return Item{}, err
+	}
+	item, changes := Item{Key: bytes.Clone(key)}, uses[0].changes
+	if len(stored) > 0 {
+		item = itemOf(stored[0])
+	}
+	if len(changes) == 0 {
+		return item, nil
+	}
+	ts, err := tx.snapshot.Timestamp(ctx)
+	if err != nil {
+		return Item{}, err
+	}
+	item.Version, item.Deadline = 0, deadlineAfter(item, changes, ts)
+	if item.Value, err = evaluate(item.Value, changes); err != nil {
+		return Item{}, err
+	}
+	return item, nil
+}
+
+// GetMany is like [Txn.Get] for any number of keys, in one round trip if the values are small. A transaction that has
+// read more than 10,000 can neither commit changes nor wait: scan them, or read them through [Txn.Snapshot].
 func (tx *Txn) GetMany(ctx context.Context, keys ...[]byte) ([][]byte, error) {
-	uses, err := tx.uses(keys)
+	uses, stored, err := tx.read(ctx, keys)
 	if err != nil {
-		return nil, err
-	}
-	wanted := make([][]byte, 0, len(uses))
-	for _, use := range uses {
-		if !use.replaces() {
-			wanted = append(wanted, use.key)
-		}
-	}
-	stored, err := tx.snapshot.GetMany(ctx, wanted...)
-	if err != nil {
-		return nil, tx.failed(err)
-	}
-	if err := tx.recordReads(wanted); err != nil {
 		return nil, err
 	}
 	values := make([][]byte, len(uses))
 	for i, use := range uses {
 		if !use.replaces() {
-			values[i] = stored[0]
+			values[i] = stored[0].Value
 			stored = stored[1:]
 		}
 		if values[i], err = evaluate(values[i], use.changes); err != nil {
@@ -281,6 +371,25 @@ func (tx *Txn) GetMany(ctx context.Context, keys ...[]byte) ([][]byte, error) {
 		}
 	}
 	return values, nil
+}
+
+// read returns the use of each key, and the stored states of those whose values the transaction does not replace.
+func (tx *Txn) read(ctx context.Context, keys [][]byte) ([]keyUse, []*pb.KeyState, error) {
+	uses, err := tx.uses(keys)
+	if err != nil {
+		return nil, nil, err
+	}
+	wanted := make([][]byte, 0, len(uses))
+	for _, use := range uses {
+		if !use.replaces() {
+			wanted = append(wanted, use.key)
+		}
+	}
+	stored, err := tx.snapshot.states(ctx, tx.snapshot.clock(ctx), wanted)
+	if err != nil {
+		return nil, nil, err
+	}
+	return uses, stored, tx.recordReads(wanted)
 }
 
 // uses returns what the transaction has done with each key until now.

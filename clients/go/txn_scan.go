@@ -15,14 +15,30 @@ import (
 //
 // The commit depends on the part of the span that the loop has seen, including the gaps between its rows.
 func (tx *Txn) Scan(ctx context.Context, span Span, options ...ScanOption) iter.Seq2[Row, error] {
-	span = span.clone()
+	return rowsOf(tx.ScanItems(ctx, span, options...))
+}
+
+// ScanItems is like [Txn.Scan], but also returns the deadlines, as [Txn.GetItem] does.
+func (tx *Txn) ScanItems(ctx context.Context, span Span, options ...ScanOption) iter.Seq2[Item, error] {
 	o := scanOptionsOf(options)
-	return func(yield func(Row, error) bool) {
+	span = o.narrow(span)
+	return func(yield func(Item, error) bool) {
 		s := &txnScan{tx: tx, span: span, scanOptions: o, yield: yield}
 		if err := s.run(ctx); err != nil {
-			yield(Row{}, tx.failed(err))
+			yield(Item{}, err)
 		}
 	}
+}
+
+// First returns the first row of a scan, if it has one. The commit depends on the span up to that row, or else on all
+// of it.
+func (tx *Txn) First(ctx context.Context, span Span, options ...ScanOption) (row Row, found bool, err error) {
+	return first(tx.Scan(ctx, span, append([]ScanOption{Limit(1)}, options...)...))
+}
+
+// Count returns the number of rows of a scan. It fetches their keys, so its cost grows with that number.
+func (tx *Txn) Count(ctx context.Context, span Span, options ...ScanOption) (int, error) {
+	return count(tx.Scan(ctx, span, append([]ScanOption{KeysOnly()}, options...)...))
 }
 
 // txnScan merges the stored rows of a span with the transaction's changes.
@@ -30,7 +46,7 @@ type txnScan struct {
 	scanOptions
 	tx    *Txn
 	span  Span
-	yield func(Row, error) bool
+	yield func(Item, error) bool
 	// seen is among the spans of the transaction, and grows with each row.
 	seen *pb.Span
 }
@@ -55,7 +71,7 @@ func (s *txnScan) run(ctx context.Context) error {
 			return err
 		}
 		for ; len(own) > 0 && s.order(own[0].key, row.Key) < 0; own = own[1:] {
-			if goesOn, err := s.emit(Row{Key: bytes.Clone(own[0].key)}, own[0].changes); !goesOn {
+			if goesOn, err := s.emit(Item{Key: bytes.Clone(own[0].key)}, own[0].changes); !goesOn {
 				return err
 			}
 		}
@@ -69,7 +85,7 @@ func (s *txnScan) run(ctx context.Context) error {
 		}
 	}
 	for _, use := range own {
-		if goesOn, err := s.emit(Row{Key: bytes.Clone(use.key)}, use.changes); !goesOn {
+		if goesOn, err := s.emit(Item{Key: bytes.Clone(use.key)}, use.changes); !goesOn {
 			return err
 		}
 	}
@@ -91,7 +107,7 @@ func (s *txnScan) changedKeys() ([]keyUse, error) {
 }
 
 // emit yields a row unless it is deleted.
-func (s *txnScan) emit(row Row, changes []*pb.Change) (goesOn bool, err error) {
+func (s *txnScan) emit(row Item, changes []*pb.Change) (goesOn bool, err error) {
 	if len(changes) > 0 && changes[len(changes)-1].GetDelete() {
 		return true, nil
 	}
@@ -99,11 +115,12 @@ func (s *txnScan) emit(row Row, changes []*pb.Change) (goesOn bool, err error) {
 	if s.reverse {
 		seen.Start = bytes.Clone(row.Key)
 	} else {
-		seen.End = append(slices.Clip(row.Key), 0)
+		seen.End = successor(row.Key)
 	}
 	if err := s.record(seen); err != nil {
 		return false, err
 	}
+	row.Deadline = deadlineAfter(row, changes, s.tx.snapshot.ts.Load())
 	if s.keysOnly {
 		row.Value = []byte{}
 	} else if row.Value, err = evaluate(row.Value, changes); err != nil {

@@ -16,6 +16,7 @@ import (
 	"slices"
 
 	cribwork "cribwork.invalid/cribwork.git/clients/go"
+	"cribwork.invalid/cribwork.git/clients/go/internal/tuples"
 )
 
 // Tuple is a list of elements. It may be an element itself.
@@ -24,24 +25,7 @@ type Tuple []any
 // UUID is an element of 16 bytes.
 type UUID [16]byte
 
-const (
-	codeNil          = 0x00
-	codeBytes        = 0x01
-	codeString       = 0x02
-	codeNested       = 0x05
-	codeLongNegative = 0x0b
-	// The code of an integer of up to 8 bytes differs from this by its length.
-	codeZero         = 0x14
-	codeLongPositive = 0x1d
-	codeFloat32      = 0x20
-	codeFloat64      = 0x21
-	codeFalse        = 0x26
-	codeTrue         = 0x27
-	codeUUID         = 0x30
-
-	shortIntegerBytesMax = 8
-	integerBytesMax      = 255
-)
+const integerBytesMax = 255
 
 // A zero ends a string or a nested tuple, unless it is escaped.
 var zero, escapedZero = []byte{0}, []byte{0, 0xff}
@@ -54,7 +38,7 @@ func Pack(elements ...any) []byte {
 	key := []byte{}
 	for _, element := range elements {
 		if element == nil {
-			key = append(key, codeNil)
+			key = append(key, tuples.CodeNil)
 		} else {
 			key = appendElement(key, element)
 		}
@@ -62,7 +46,8 @@ func Pack(elements ...any) []byte {
 	return key
 }
 
-// Span returns the keys of all longer tuples that start with these elements.
+// Span returns the keys of all longer tuples that start with these elements. For the key of the tuple itself, see
+// [cribwork.KeySpan].
 func Span(elements ...any) cribwork.Span {
 	prefix := slices.Clip(Pack(elements...))
 	return cribwork.Span{Start: append(prefix, 0), End: append(prefix, 0xff)}
@@ -76,9 +61,9 @@ func appendElement(key []byte, element any) []byte {
 	case element == nil:
 		return append(key, escapedZero...)
 	case value.Kind() == reflect.Bool && value.Bool():
-		return append(key, codeTrue)
+		return append(key, tuples.CodeTrue)
 	case value.Kind() == reflect.Bool:
-		return append(key, codeFalse)
+		return append(key, tuples.CodeFalse)
 	case value.CanInt() && value.Int() < 0:
 		return appendInteger(key, true, magnitude(-uint64(value.Int())))
 	case value.CanInt():
@@ -86,18 +71,18 @@ func appendElement(key []byte, element any) []byte {
 	case value.CanUint():
 		return appendInteger(key, false, magnitude(value.Uint()))
 	case value.Kind() == reflect.Float32:
-		return appendFloat(key, codeFloat32, binary.BigEndian.AppendUint32(nil, math.Float32bits(float32(value.Float()))))
+		return appendFloat(key, tuples.CodeFloat32, binary.BigEndian.AppendUint32(nil, math.Float32bits(float32(value.Float()))))
 	case value.Kind() == reflect.Float64:
-		return appendFloat(key, codeFloat64, binary.BigEndian.AppendUint64(nil, math.Float64bits(value.Float())))
+		return appendFloat(key, tuples.CodeFloat64, binary.BigEndian.AppendUint64(nil, math.Float64bits(value.Float())))
 	case value.Kind() == reflect.String:
-		return appendString(key, codeString, []byte(value.String()))
+		return appendString(key, tuples.CodeString, []byte(value.String()))
 	case value.Kind() == reflect.Slice && value.Type().Elem().Kind() == reflect.Uint8:
-		return appendString(key, codeBytes, value.Bytes())
+		return appendString(key, tuples.CodeBytes, value.Bytes())
 	case value.Kind() == reflect.Array && value.CanConvert(reflect.TypeFor[UUID]()):
 		id := value.Convert(reflect.TypeFor[UUID]()).Interface().(UUID)
-		return append(append(key, codeUUID), id[:]...)
+		return append(append(key, tuples.CodeUUID), id[:]...)
 	case value.CanConvert(reflect.TypeFor[Tuple]()):
-		key = append(key, codeNested)
+		key = append(key, tuples.CodeNested)
 		for _, inner := range value.Convert(reflect.TypeFor[Tuple]()).Interface().(Tuple) {
 			key = appendElement(key, inner)
 		}
@@ -120,29 +105,21 @@ func appendInteger(key []byte, isNegative bool, digits []byte) []byte {
 		panic(fmt.Sprintf("tuple: an integer has %d bytes; the limit is %d", len(digits), integerBytesMax))
 	}
 	size := byte(len(digits))
-	if size > shortIntegerBytesMax {
-		size, digits = shortIntegerBytesMax+1, append([]byte{size}, digits...)
+	if size > tuples.ShortIntegerBytesMax {
+		size, digits = tuples.ShortIntegerBytesMax+1, append([]byte{size}, digits...)
 	}
 	if isNegative {
-		return append(append(key, codeZero-size), invert(digits)...)
+		return append(append(key, tuples.CodeZero-size), tuples.Invert(digits)...)
 	}
-	return append(append(key, codeZero+size), digits...)
+	return append(append(key, tuples.CodeZero+size), digits...)
 }
 
 // appendFloat changes the bits so that they sort as the numbers do.
 func appendFloat(key []byte, code byte, digits []byte) []byte {
 	if digits[0]&0x80 != 0 {
-		invert(digits)
+		tuples.Invert(digits)
 	} else {
 		digits[0] ^= 0x80
 	}
 	return append(append(key, code), digits...)
-}
-
-// invert flips all bits in place.
-func invert(digits []byte) []byte {
-	for i := range digits {
-		digits[i] ^= 0xff
-	}
-	return digits
 }

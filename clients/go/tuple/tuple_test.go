@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	cribwork "cribwork.invalid/cribwork.git/clients/go"
+	"cribwork.invalid/cribwork.git/clients/go/internal/tuples"
 )
 
 type hexBytes []byte
@@ -169,7 +170,7 @@ func TestPackPanicsOnOtherTypes(t *testing.T) {
 
 func TestDepthIsLimited(t *testing.T) {
 	for _, depth := range []int{DepthMax, DepthMax + 1} {
-		key := append(bytes.Repeat([]byte{codeNested}, depth), make([]byte, depth)...)
+		key := append(bytes.Repeat([]byte{tuples.CodeNested}, depth), make([]byte, depth)...)
 		if _, err := Unpack(key); (err != nil) != (depth > DepthMax) {
 			t.Errorf("at depth %d: %v", depth, err)
 		}

@@ -345,9 +345,11 @@ func (x *Page) GetRest() *Span {
 }
 
 type Row struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// As in `KeyState`.
+	DeadlineMs    uint64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,6 +396,13 @@ func (x *Row) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *Row) GetDeadlineMs() uint64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
 }
 
 type CommitRequest struct {
@@ -502,6 +511,7 @@ type CommitResponse struct {
 	//
 	//	*CommitResponse_Committed
 	//	*CommitResponse_Conflict
+	//	*CommitResponse_Unmet
 	Outcome       isCommitResponse_Outcome `protobuf_oneof:"outcome"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -562,6 +572,15 @@ func (x *CommitResponse) GetConflict() *Conflict {
 	return nil
 }
 
+func (x *CommitResponse) GetUnmet() *Unmet {
+	if x != nil {
+		if x, ok := x.Outcome.(*CommitResponse_Unmet); ok {
+			return x.Unmet
+		}
+	}
+	return nil
+}
+
 type isCommitResponse_Outcome interface {
 	isCommitResponse_Outcome()
 }
@@ -574,15 +593,24 @@ type CommitResponse_Conflict struct {
 	Conflict *Conflict `protobuf:"bytes,2,opt,name=conflict,proto3,oneof"`
 }
 
+type CommitResponse_Unmet struct {
+	// An `expect` did not hold in this call. An earlier call whose response was lost may still commit.
+	Unmet *Unmet `protobuf:"bytes,3,opt,name=unmet,proto3,oneof"`
+}
+
 func (*CommitResponse_Committed) isCommitResponse_Outcome() {}
 
 func (*CommitResponse_Conflict) isCommitResponse_Outcome() {}
+
+func (*CommitResponse_Unmet) isCommitResponse_Outcome() {}
 
 type Committed struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	CommitTs uint64                 `protobuf:"varint,1,opt,name=commit_ts,json=commitTs,proto3" json:"commit_ts,omitempty"`
 	// An earlier call with the same `id` has made the changes.
-	Repeated      bool `protobuf:"varint,2,opt,name=repeated,proto3" json:"repeated,omitempty"`
+	Repeated bool `protobuf:"varint,2,opt,name=repeated,proto3" json:"repeated,omitempty"`
+	// The number of each `append`, in the order of the changes.
+	Numbers       []uint64 `protobuf:"varint,3,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -629,6 +657,13 @@ func (x *Committed) GetRepeated() bool {
 		return x.Repeated
 	}
 	return false
+}
+
+func (x *Committed) GetNumbers() []uint64 {
+	if x != nil {
+		return x.Numbers
+	}
+	return nil
 }
 
 // Something that was read has changed. No call with this request has made a change, or ever will. Run the transaction
@@ -742,6 +777,150 @@ func (x *Ticket) GetIsReserved() bool {
 	return false
 }
 
+type WaitRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in `ReadRequest`.
+	Keyspace string `protobuf:"bytes,1,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// Of the transaction, or from the response to an earlier `Wait` that has found no change.
+	ReadTs uint64 `protobuf:"varint,2,opt,name=read_ts,json=readTs,proto3" json:"read_ts,omitempty"`
+	// As in `CommitRequest`. At least one key or span.
+	ReadKeys  [][]byte `protobuf:"bytes,3,rep,name=read_keys,json=readKeys,proto3" json:"read_keys,omitempty"`
+	ReadSpans []*Span  `protobuf:"bytes,4,rep,name=read_spans,json=readSpans,proto3" json:"read_spans,omitempty"`
+	// The longest wait, at most two minutes. With 0, that maximum. The node also responds before the call's deadline.
+	TimeoutMs uint32 `protobuf:"varint,5,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
+	// How often the transaction has been woken and has had to wait again. If one change wakes several transactions, those
+	// with the lowest count learn of it at once, and the others within a second.
+	FutileRuns    uint32 `protobuf:"varint,6,opt,name=futile_runs,json=futileRuns,proto3" json:"futile_runs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitRequest) Reset() {
+	*x = WaitRequest{}
+	mi := &file_cribwork_coordinator_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitRequest) ProtoMessage() {}
+
+func (x *WaitRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cribwork_coordinator_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitRequest.ProtoReflect.Descriptor instead.
+func (*WaitRequest) Descriptor() ([]byte, []int) {
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *WaitRequest) GetKeyspace() string {
+	if x != nil {
+		return x.Keyspace
+	}
+	return ""
+}
+
+func (x *WaitRequest) GetReadTs() uint64 {
+	if x != nil {
+		return x.ReadTs
+	}
+	return 0
+}
+
+func (x *WaitRequest) GetReadKeys() [][]byte {
+	if x != nil {
+		return x.ReadKeys
+	}
+	return nil
+}
+
+func (x *WaitRequest) GetReadSpans() []*Span {
+	if x != nil {
+		return x.ReadSpans
+	}
+	return nil
+}
+
+func (x *WaitRequest) GetTimeoutMs() uint32 {
+	if x != nil {
+		return x.TimeoutMs
+	}
+	return 0
+}
+
+func (x *WaitRequest) GetFutileRuns() uint32 {
+	if x != nil {
+		return x.FutileRuns
+	}
+	return 0
+}
+
+type WaitResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Run the transaction again.
+	Changed bool `protobuf:"varint,1,opt,name=changed,proto3" json:"changed,omitempty"`
+	// Otherwise nothing has changed up to this timestamp. Pass it to the next `Wait`.
+	ReadTs        uint64 `protobuf:"varint,2,opt,name=read_ts,json=readTs,proto3" json:"read_ts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitResponse) Reset() {
+	*x = WaitResponse{}
+	mi := &file_cribwork_coordinator_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitResponse) ProtoMessage() {}
+
+func (x *WaitResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cribwork_coordinator_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitResponse.ProtoReflect.Descriptor instead.
+func (*WaitResponse) Descriptor() ([]byte, []int) {
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *WaitResponse) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *WaitResponse) GetReadTs() uint64 {
+	if x != nil {
+		return x.ReadTs
+	}
+	return 0
+}
+
 type ApplyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// All of them test the state before the transaction.
@@ -755,14 +934,16 @@ type ApplyRequest struct {
 	Receipt []byte `protobuf:"bytes,4,opt,name=receipt,proto3" json:"receipt,omitempty"`
 	// As in `ReadRequest`. Releases without `Read` ignore this field. A `Read` in the keyspace succeeds only once the
 	// cluster has no such node.
-	Keyspace      string `protobuf:"bytes,5,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	Keyspace string `protobuf:"bytes,5,opt,name=keyspace,proto3" json:"keyspace,omitempty"`
+	// If not zero, the receipt expires after so many milliseconds.
+	ReceiptTtlMs  uint64 `protobuf:"varint,6,opt,name=receipt_ttl_ms,json=receiptTtlMs,proto3" json:"receipt_ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ApplyRequest) Reset() {
 	*x = ApplyRequest{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[11]
+	mi := &file_cribwork_coordinator_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -774,7 +955,7 @@ func (x *ApplyRequest) String() string {
 func (*ApplyRequest) ProtoMessage() {}
 
 func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[11]
+	mi := &file_cribwork_coordinator_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -787,7 +968,7 @@ func (x *ApplyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRequest) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{11}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ApplyRequest) GetConditions() []*Condition {
@@ -825,6 +1006,13 @@ func (x *ApplyRequest) GetKeyspace() string {
 	return ""
 }
 
+func (x *ApplyRequest) GetReceiptTtlMs() uint64 {
+	if x != nil {
+		return x.ReceiptTtlMs
+	}
+	return 0
+}
+
 // Integers are stored as decimal text. For bounds and `add`, an absent key counts as 0.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -843,7 +1031,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[12]
+	mi := &file_cribwork_coordinator_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +1043,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[12]
+	mi := &file_cribwork_coordinator_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +1056,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{12}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Condition) GetKey() []byte {
@@ -977,6 +1165,9 @@ type Change struct {
 	//	*Change_Add
 	//	*Change_Min
 	//	*Change_Max
+	//	*Change_Append
+	//	*Change_Expiring
+	//	*Change_Expect
 	Action        isChange_Action `protobuf_oneof:"action"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -984,7 +1175,7 @@ type Change struct {
 
 func (x *Change) Reset() {
 	*x = Change{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[13]
+	mi := &file_cribwork_coordinator_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1187,7 @@ func (x *Change) String() string {
 func (*Change) ProtoMessage() {}
 
 func (x *Change) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[13]
+	mi := &file_cribwork_coordinator_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1200,7 @@ func (x *Change) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Change.ProtoReflect.Descriptor instead.
 func (*Change) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{13}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Change) GetKey() []byte {
@@ -1071,6 +1262,33 @@ func (x *Change) GetMax() int64 {
 	return 0
 }
 
+func (x *Change) GetAppend() []byte {
+	if x != nil {
+		if x, ok := x.Action.(*Change_Append); ok {
+			return x.Append
+		}
+	}
+	return nil
+}
+
+func (x *Change) GetExpiring() *Expiring {
+	if x != nil {
+		if x, ok := x.Action.(*Change_Expiring); ok {
+			return x.Expiring
+		}
+	}
+	return nil
+}
+
+func (x *Change) GetExpect() *Condition {
+	if x != nil {
+		if x, ok := x.Action.(*Change_Expect); ok {
+			return x.Expect
+		}
+	}
+	return nil
+}
+
 type isChange_Action interface {
 	isChange_Action()
 }
@@ -1098,6 +1316,21 @@ type Change_Max struct {
 	Max int64 `protobuf:"varint,6,opt,name=max,proto3,oneof"`
 }
 
+type Change_Append struct {
+	// `key` names a log. This value becomes its next entry, whose key is `key` followed by the entry's number as a
+	// tuple's integer. The key that is `key` followed by the byte 0xff counts the entries.
+	Append []byte `protobuf:"bytes,7,opt,name=append,proto3,oneof"`
+}
+
+type Change_Expiring struct {
+	Expiring *Expiring `protobuf:"bytes,8,opt,name=expiring,proto3,oneof"`
+}
+
+type Change_Expect struct {
+	// Only in a `Commit`: `key` must pass this test before the transaction. The condition's own `key` is ignored.
+	Expect *Condition `protobuf:"bytes,9,opt,name=expect,proto3,oneof"`
+}
+
 func (*Change_Put) isChange_Action() {}
 
 func (*Change_Delete) isChange_Action() {}
@@ -1107,6 +1340,152 @@ func (*Change_Add) isChange_Action() {}
 func (*Change_Min) isChange_Action() {}
 
 func (*Change_Max) isChange_Action() {}
+
+func (*Change_Append) isChange_Action() {}
+
+func (*Change_Expiring) isChange_Action() {}
+
+func (*Change_Expect) isChange_Action() {}
+
+// A change whose value expires. Without this, `put` removes a key's deadline, and `add`, `min` and `max` keep it.
+type Expiring struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// From 1 ms to ten years after the commit. For `add`, `min` and `max`, it applies only if the key is absent.
+	TtlMs uint64 `protobuf:"varint,1,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// Types that are valid to be assigned to Action:
+	//
+	//	*Expiring_Put
+	//	*Expiring_Add
+	//	*Expiring_Min
+	//	*Expiring_Max
+	//	*Expiring_Append
+	Action        isExpiring_Action `protobuf_oneof:"action"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Expiring) Reset() {
+	*x = Expiring{}
+	mi := &file_cribwork_coordinator_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Expiring) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Expiring) ProtoMessage() {}
+
+func (x *Expiring) ProtoReflect() protoreflect.Message {
+	mi := &file_cribwork_coordinator_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Expiring.ProtoReflect.Descriptor instead.
+func (*Expiring) Descriptor() ([]byte, []int) {
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *Expiring) GetTtlMs() uint64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *Expiring) GetAction() isExpiring_Action {
+	if x != nil {
+		return x.Action
+	}
+	return nil
+}
+
+func (x *Expiring) GetPut() []byte {
+	if x != nil {
+		if x, ok := x.Action.(*Expiring_Put); ok {
+			return x.Put
+		}
+	}
+	return nil
+}
+
+func (x *Expiring) GetAdd() int64 {
+	if x != nil {
+		if x, ok := x.Action.(*Expiring_Add); ok {
+			return x.Add
+		}
+	}
+	return 0
+}
+
+func (x *Expiring) GetMin() int64 {
+	if x != nil {
+		if x, ok := x.Action.(*Expiring_Min); ok {
+			return x.Min
+		}
+	}
+	return 0
+}
+
+func (x *Expiring) GetMax() int64 {
+	if x != nil {
+		if x, ok := x.Action.(*Expiring_Max); ok {
+			return x.Max
+		}
+	}
+	return 0
+}
+
+func (x *Expiring) GetAppend() []byte {
+	if x != nil {
+		if x, ok := x.Action.(*Expiring_Append); ok {
+			return x.Append
+		}
+	}
+	return nil
+}
+
+type isExpiring_Action interface {
+	isExpiring_Action()
+}
+
+type Expiring_Put struct {
+	Put []byte `protobuf:"bytes,2,opt,name=put,proto3,oneof"`
+}
+
+type Expiring_Add struct {
+	Add int64 `protobuf:"varint,4,opt,name=add,proto3,oneof"`
+}
+
+type Expiring_Min struct {
+	Min int64 `protobuf:"varint,5,opt,name=min,proto3,oneof"`
+}
+
+type Expiring_Max struct {
+	Max int64 `protobuf:"varint,6,opt,name=max,proto3,oneof"`
+}
+
+type Expiring_Append struct {
+	Append []byte `protobuf:"bytes,7,opt,name=append,proto3,oneof"`
+}
+
+func (*Expiring_Put) isExpiring_Action() {}
+
+func (*Expiring_Add) isExpiring_Action() {}
+
+func (*Expiring_Min) isExpiring_Action() {}
+
+func (*Expiring_Max) isExpiring_Action() {}
+
+func (*Expiring_Append) isExpiring_Action() {}
 
 type ApplyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1123,7 +1502,7 @@ type ApplyResponse struct {
 
 func (x *ApplyResponse) Reset() {
 	*x = ApplyResponse{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[14]
+	mi := &file_cribwork_coordinator_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1135,7 +1514,7 @@ func (x *ApplyResponse) String() string {
 func (*ApplyResponse) ProtoMessage() {}
 
 func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[14]
+	mi := &file_cribwork_coordinator_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1148,7 +1527,7 @@ func (x *ApplyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyResponse.ProtoReflect.Descriptor instead.
 func (*ApplyResponse) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{14}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ApplyResponse) GetOutcome() isApplyResponse_Outcome {
@@ -1204,14 +1583,16 @@ type Applied struct {
 	CommitTs uint64                 `protobuf:"varint,1,opt,name=commit_ts,json=commitTs,proto3" json:"commit_ts,omitempty"`
 	// The state after the transaction of each key in `gets` or with `add`, `min` or `max`, in key order. Empty if the
 	// outcome is repeated.
-	Keys          []*KeyState `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	Keys []*KeyState `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The number of each `append`, in the order of the changes. A repeat has them for `gc_life_time`.
+	Numbers       []uint64 `protobuf:"varint,3,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Applied) Reset() {
 	*x = Applied{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[15]
+	mi := &file_cribwork_coordinator_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1223,7 +1604,7 @@ func (x *Applied) String() string {
 func (*Applied) ProtoMessage() {}
 
 func (x *Applied) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[15]
+	mi := &file_cribwork_coordinator_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1236,7 +1617,7 @@ func (x *Applied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Applied.ProtoReflect.Descriptor instead.
 func (*Applied) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{15}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Applied) GetCommitTs() uint64 {
@@ -1253,10 +1634,17 @@ func (x *Applied) GetKeys() []*KeyState {
 	return nil
 }
 
+func (x *Applied) GetNumbers() []uint64 {
+	if x != nil {
+		return x.Numbers
+	}
+	return nil
+}
+
 // A condition did not hold, so no change was made.
 type Unmet struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its index in `conditions`.
+	// Its index in `conditions`, or for a `Commit` in `changes`.
 	Condition uint32 `protobuf:"varint,1,opt,name=condition,proto3" json:"condition,omitempty"`
 	// The state of its key. It has only the key if the outcome is repeated.
 	Found         *KeyState `protobuf:"bytes,2,opt,name=found,proto3" json:"found,omitempty"`
@@ -1266,7 +1654,7 @@ type Unmet struct {
 
 func (x *Unmet) Reset() {
 	*x = Unmet{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[16]
+	mi := &file_cribwork_coordinator_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1278,7 +1666,7 @@ func (x *Unmet) String() string {
 func (*Unmet) ProtoMessage() {}
 
 func (x *Unmet) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[16]
+	mi := &file_cribwork_coordinator_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1291,7 +1679,7 @@ func (x *Unmet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unmet.ProtoReflect.Descriptor instead.
 func (*Unmet) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{16}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Unmet) GetCondition() uint32 {
@@ -1314,14 +1702,16 @@ type KeyState struct {
 	// Unset if the key is absent.
 	Value []byte `protobuf:"bytes,2,opt,name=value,proto3,oneof" json:"value,omitempty"`
 	// The commit timestamp of the value; 0 if the key is absent.
-	Version       uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint64 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
+	// When the value expires, in Unix milliseconds of the cluster's timestamps; 0 if it does not.
+	DeadlineMs    uint64 `protobuf:"varint,4,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeyState) Reset() {
 	*x = KeyState{}
-	mi := &file_cribwork_coordinator_proto_msgTypes[17]
+	mi := &file_cribwork_coordinator_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1333,7 +1723,7 @@ func (x *KeyState) String() string {
 func (*KeyState) ProtoMessage() {}
 
 func (x *KeyState) ProtoReflect() protoreflect.Message {
-	mi := &file_cribwork_coordinator_proto_msgTypes[17]
+	mi := &file_cribwork_coordinator_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1346,7 +1736,7 @@ func (x *KeyState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyState.ProtoReflect.Descriptor instead.
 func (*KeyState) Descriptor() ([]byte, []int) {
-	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{17}
+	return file_cribwork_coordinator_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *KeyState) GetKey() []byte {
@@ -1366,6 +1756,13 @@ func (x *KeyState) GetValue() []byte {
 func (x *KeyState) GetVersion() uint64 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *KeyState) GetDeadlineMs() uint64 {
+	if x != nil {
+		return x.DeadlineMs
 	}
 	return 0
 }
@@ -1395,10 +1792,12 @@ const file_cribwork_coordinator_proto_rawDesc = "" +
 	"\x0fkeyspace_prefix\x18\x04 \x01(\fR\x0ekeyspacePrefix\"e\n" +
 	"\x04Page\x12-\n" +
 	"\x04rows\x18\x01 \x03(\v2\x19.cribwork.coordinator.RowR\x04rows\x12.\n" +
-	"\x04rest\x18\x02 \x01(\v2\x1a.cribwork.coordinator.SpanR\x04rest\"-\n" +
+	"\x04rest\x18\x02 \x01(\v2\x1a.cribwork.coordinator.SpanR\x04rest\"N\n" +
 	"\x03Row\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x9a\x02\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12\x1f\n" +
+	"\vdeadline_ms\x18\x03 \x01(\x04R\n" +
+	"deadlineMs\"\x9a\x02\n" +
 	"\rCommitRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x17\n" +
 	"\aread_ts\x18\x02 \x01(\x04R\x06readTs\x12\x0e\n" +
@@ -1407,21 +1806,36 @@ const file_cribwork_coordinator_proto_rawDesc = "" +
 	"\n" +
 	"read_spans\x18\x05 \x03(\v2\x1a.cribwork.coordinator.SpanR\treadSpans\x126\n" +
 	"\achanges\x18\x06 \x03(\v2\x1c.cribwork.coordinator.ChangeR\achanges\x124\n" +
-	"\x06ticket\x18\a \x01(\v2\x1c.cribwork.coordinator.TicketR\x06ticket\"\x9a\x01\n" +
+	"\x06ticket\x18\a \x01(\v2\x1c.cribwork.coordinator.TicketR\x06ticket\"\xcf\x01\n" +
 	"\x0eCommitResponse\x12?\n" +
 	"\tcommitted\x18\x01 \x01(\v2\x1f.cribwork.coordinator.CommittedH\x00R\tcommitted\x12<\n" +
-	"\bconflict\x18\x02 \x01(\v2\x1e.cribwork.coordinator.ConflictH\x00R\bconflictB\t\n" +
-	"\aoutcome\"D\n" +
+	"\bconflict\x18\x02 \x01(\v2\x1e.cribwork.coordinator.ConflictH\x00R\bconflict\x123\n" +
+	"\x05unmet\x18\x03 \x01(\v2\x1b.cribwork.coordinator.UnmetH\x00R\x05unmetB\t\n" +
+	"\aoutcome\"^\n" +
 	"\tCommitted\x12\x1b\n" +
 	"\tcommit_ts\x18\x01 \x01(\x04R\bcommitTs\x12\x1a\n" +
-	"\brepeated\x18\x02 \x01(\bR\brepeated\"R\n" +
+	"\brepeated\x18\x02 \x01(\bR\brepeated\x12\x18\n" +
+	"\anumbers\x18\x03 \x03(\x04R\anumbers\"R\n" +
 	"\bConflict\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x124\n" +
 	"\x06ticket\x18\x02 \x01(\v2\x1c.cribwork.coordinator.TicketR\x06ticket\"M\n" +
 	"\x06Ticket\x12\"\n" +
 	"\rfirst_read_ts\x18\x01 \x01(\x04R\vfirstReadTs\x12\x1f\n" +
 	"\vis_reserved\x18\x02 \x01(\bR\n" +
-	"isReserved\"\xd1\x01\n" +
+	"isReserved\"\xda\x01\n" +
+	"\vWaitRequest\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x17\n" +
+	"\aread_ts\x18\x02 \x01(\x04R\x06readTs\x12\x1b\n" +
+	"\tread_keys\x18\x03 \x03(\fR\breadKeys\x129\n" +
+	"\n" +
+	"read_spans\x18\x04 \x03(\v2\x1a.cribwork.coordinator.SpanR\treadSpans\x12\x1d\n" +
+	"\n" +
+	"timeout_ms\x18\x05 \x01(\rR\ttimeoutMs\x12\x1f\n" +
+	"\vfutile_runs\x18\x06 \x01(\rR\n" +
+	"futileRuns\"A\n" +
+	"\fWaitResponse\x12\x18\n" +
+	"\achanged\x18\x01 \x01(\bR\achanged\x12\x17\n" +
+	"\aread_ts\x18\x02 \x01(\x04R\x06readTs\"\xf7\x01\n" +
 	"\fApplyRequest\x12?\n" +
 	"\n" +
 	"conditions\x18\x01 \x03(\v2\x1f.cribwork.coordinator.ConditionR\n" +
@@ -1429,7 +1843,8 @@ const file_cribwork_coordinator_proto_rawDesc = "" +
 	"\achanges\x18\x02 \x03(\v2\x1c.cribwork.coordinator.ChangeR\achanges\x12\x12\n" +
 	"\x04gets\x18\x03 \x03(\fR\x04gets\x12\x18\n" +
 	"\areceipt\x18\x04 \x01(\fR\areceipt\x12\x1a\n" +
-	"\bkeyspace\x18\x05 \x01(\tR\bkeyspace\"\xad\x01\n" +
+	"\bkeyspace\x18\x05 \x01(\tR\bkeyspace\x12$\n" +
+	"\x0ereceipt_ttl_ms\x18\x06 \x01(\x04R\freceiptTtlMs\"\xad\x01\n" +
 	"\tCondition\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\x06equals\x18\x02 \x01(\fH\x00R\x06equals\x12\x18\n" +
@@ -1437,35 +1852,50 @@ const file_cribwork_coordinator_proto_rawDesc = "" +
 	"\aversion\x18\x04 \x01(\x04H\x00R\aversion\x12\x1b\n" +
 	"\bat_least\x18\x05 \x01(\x03H\x00R\aatLeast\x12\x19\n" +
 	"\aat_most\x18\x06 \x01(\x03H\x00R\x06atMostB\x06\n" +
-	"\x04test\"\x8e\x01\n" +
+	"\x04test\"\xa1\x02\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x03put\x18\x02 \x01(\fH\x00R\x03put\x12\x18\n" +
 	"\x06delete\x18\x03 \x01(\bH\x00R\x06delete\x12\x12\n" +
 	"\x03add\x18\x04 \x01(\x03H\x00R\x03add\x12\x12\n" +
 	"\x03min\x18\x05 \x01(\x03H\x00R\x03min\x12\x12\n" +
-	"\x03max\x18\x06 \x01(\x03H\x00R\x03maxB\b\n" +
+	"\x03max\x18\x06 \x01(\x03H\x00R\x03max\x12\x18\n" +
+	"\x06append\x18\a \x01(\fH\x00R\x06append\x12<\n" +
+	"\bexpiring\x18\b \x01(\v2\x1e.cribwork.coordinator.ExpiringH\x00R\bexpiring\x129\n" +
+	"\x06expect\x18\t \x01(\v2\x1f.cribwork.coordinator.ConditionH\x00R\x06expectB\b\n" +
+	"\x06action\"\x95\x01\n" +
+	"\bExpiring\x12\x15\n" +
+	"\x06ttl_ms\x18\x01 \x01(\x04R\x05ttlMs\x12\x12\n" +
+	"\x03put\x18\x02 \x01(\fH\x00R\x03put\x12\x12\n" +
+	"\x03add\x18\x04 \x01(\x03H\x00R\x03add\x12\x12\n" +
+	"\x03min\x18\x05 \x01(\x03H\x00R\x03min\x12\x12\n" +
+	"\x03max\x18\x06 \x01(\x03H\x00R\x03max\x12\x18\n" +
+	"\x06append\x18\a \x01(\fH\x00R\x06appendB\b\n" +
 	"\x06action\"\xa6\x01\n" +
 	"\rApplyResponse\x129\n" +
 	"\aapplied\x18\x01 \x01(\v2\x1d.cribwork.coordinator.AppliedH\x00R\aapplied\x123\n" +
 	"\x05unmet\x18\x02 \x01(\v2\x1b.cribwork.coordinator.UnmetH\x00R\x05unmet\x12\x1a\n" +
 	"\brepeated\x18\x03 \x01(\bR\brepeatedB\t\n" +
-	"\aoutcome\"Z\n" +
+	"\aoutcome\"t\n" +
 	"\aApplied\x12\x1b\n" +
 	"\tcommit_ts\x18\x01 \x01(\x04R\bcommitTs\x122\n" +
-	"\x04keys\x18\x02 \x03(\v2\x1e.cribwork.coordinator.KeyStateR\x04keys\"[\n" +
+	"\x04keys\x18\x02 \x03(\v2\x1e.cribwork.coordinator.KeyStateR\x04keys\x12\x18\n" +
+	"\anumbers\x18\x03 \x03(\x04R\anumbers\"[\n" +
 	"\x05Unmet\x12\x1c\n" +
 	"\tcondition\x18\x01 \x01(\rR\tcondition\x124\n" +
-	"\x05found\x18\x02 \x01(\v2\x1e.cribwork.coordinator.KeyStateR\x05found\"[\n" +
+	"\x05found\x18\x02 \x01(\v2\x1e.cribwork.coordinator.KeyStateR\x05found\"|\n" +
 	"\bKeyState\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x19\n" +
 	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x88\x01\x01\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x04R\aversionB\b\n" +
-	"\x06_value2\x83\x02\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x1f\n" +
+	"\vdeadline_ms\x18\x04 \x01(\x04R\n" +
+	"deadlineMsB\b\n" +
+	"\x06_value2\xd2\x02\n" +
 	"\vCoordinator\x12M\n" +
 	"\x04Read\x12!.cribwork.coordinator.ReadRequest\x1a\".cribwork.coordinator.ReadResponse\x12S\n" +
 	"\x06Commit\x12#.cribwork.coordinator.CommitRequest\x1a$.cribwork.coordinator.CommitResponse\x12P\n" +
-	"\x05Apply\x12\".cribwork.coordinator.ApplyRequest\x1a#.cribwork.coordinator.ApplyResponseB>Z<cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpbb\x06proto3"
+	"\x05Apply\x12\".cribwork.coordinator.ApplyRequest\x1a#.cribwork.coordinator.ApplyResponse\x12M\n" +
+	"\x04Wait\x12!.cribwork.coordinator.WaitRequest\x1a\".cribwork.coordinator.WaitResponseB>Z<cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpbb\x06proto3"
 
 var (
 	file_cribwork_coordinator_proto_rawDescOnce sync.Once
@@ -1479,7 +1909,7 @@ func file_cribwork_coordinator_proto_rawDescGZIP() []byte {
 	return file_cribwork_coordinator_proto_rawDescData
 }
 
-var file_cribwork_coordinator_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_cribwork_coordinator_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_cribwork_coordinator_proto_goTypes = []any{
 	(*ReadRequest)(nil),    // 0: cribwork.coordinator.ReadRequest
 	(*Span)(nil),           // 1: cribwork.coordinator.Span
@@ -1492,44 +1922,53 @@ var file_cribwork_coordinator_proto_goTypes = []any{
 	(*Committed)(nil),      // 8: cribwork.coordinator.Committed
 	(*Conflict)(nil),       // 9: cribwork.coordinator.Conflict
 	(*Ticket)(nil),         // 10: cribwork.coordinator.Ticket
-	(*ApplyRequest)(nil),   // 11: cribwork.coordinator.ApplyRequest
-	(*Condition)(nil),      // 12: cribwork.coordinator.Condition
-	(*Change)(nil),         // 13: cribwork.coordinator.Change
-	(*ApplyResponse)(nil),  // 14: cribwork.coordinator.ApplyResponse
-	(*Applied)(nil),        // 15: cribwork.coordinator.Applied
-	(*Unmet)(nil),          // 16: cribwork.coordinator.Unmet
-	(*KeyState)(nil),       // 17: cribwork.coordinator.KeyState
+	(*WaitRequest)(nil),    // 11: cribwork.coordinator.WaitRequest
+	(*WaitResponse)(nil),   // 12: cribwork.coordinator.WaitResponse
+	(*ApplyRequest)(nil),   // 13: cribwork.coordinator.ApplyRequest
+	(*Condition)(nil),      // 14: cribwork.coordinator.Condition
+	(*Change)(nil),         // 15: cribwork.coordinator.Change
+	(*Expiring)(nil),       // 16: cribwork.coordinator.Expiring
+	(*ApplyResponse)(nil),  // 17: cribwork.coordinator.ApplyResponse
+	(*Applied)(nil),        // 18: cribwork.coordinator.Applied
+	(*Unmet)(nil),          // 19: cribwork.coordinator.Unmet
+	(*KeyState)(nil),       // 20: cribwork.coordinator.KeyState
 }
 var file_cribwork_coordinator_proto_depIdxs = []int32{
 	2,  // 0: cribwork.coordinator.ReadRequest.scans:type_name -> cribwork.coordinator.Scan
 	1,  // 1: cribwork.coordinator.Scan.span:type_name -> cribwork.coordinator.Span
-	17, // 2: cribwork.coordinator.ReadResponse.keys:type_name -> cribwork.coordinator.KeyState
+	20, // 2: cribwork.coordinator.ReadResponse.keys:type_name -> cribwork.coordinator.KeyState
 	4,  // 3: cribwork.coordinator.ReadResponse.pages:type_name -> cribwork.coordinator.Page
 	5,  // 4: cribwork.coordinator.Page.rows:type_name -> cribwork.coordinator.Row
 	1,  // 5: cribwork.coordinator.Page.rest:type_name -> cribwork.coordinator.Span
 	1,  // 6: cribwork.coordinator.CommitRequest.read_spans:type_name -> cribwork.coordinator.Span
-	13, // 7: cribwork.coordinator.CommitRequest.changes:type_name -> cribwork.coordinator.Change
+	15, // 7: cribwork.coordinator.CommitRequest.changes:type_name -> cribwork.coordinator.Change
 	10, // 8: cribwork.coordinator.CommitRequest.ticket:type_name -> cribwork.coordinator.Ticket
 	8,  // 9: cribwork.coordinator.CommitResponse.committed:type_name -> cribwork.coordinator.Committed
 	9,  // 10: cribwork.coordinator.CommitResponse.conflict:type_name -> cribwork.coordinator.Conflict
-	10, // 11: cribwork.coordinator.Conflict.ticket:type_name -> cribwork.coordinator.Ticket
-	12, // 12: cribwork.coordinator.ApplyRequest.conditions:type_name -> cribwork.coordinator.Condition
-	13, // 13: cribwork.coordinator.ApplyRequest.changes:type_name -> cribwork.coordinator.Change
-	15, // 14: cribwork.coordinator.ApplyResponse.applied:type_name -> cribwork.coordinator.Applied
-	16, // 15: cribwork.coordinator.ApplyResponse.unmet:type_name -> cribwork.coordinator.Unmet
-	17, // 16: cribwork.coordinator.Applied.keys:type_name -> cribwork.coordinator.KeyState
-	17, // 17: cribwork.coordinator.Unmet.found:type_name -> cribwork.coordinator.KeyState
-	0,  // 18: cribwork.coordinator.Coordinator.Read:input_type -> cribwork.coordinator.ReadRequest
-	6,  // 19: cribwork.coordinator.Coordinator.Commit:input_type -> cribwork.coordinator.CommitRequest
-	11, // 20: cribwork.coordinator.Coordinator.Apply:input_type -> cribwork.coordinator.ApplyRequest
-	3,  // 21: cribwork.coordinator.Coordinator.Read:output_type -> cribwork.coordinator.ReadResponse
-	7,  // 22: cribwork.coordinator.Coordinator.Commit:output_type -> cribwork.coordinator.CommitResponse
-	14, // 23: cribwork.coordinator.Coordinator.Apply:output_type -> cribwork.coordinator.ApplyResponse
-	21, // [21:24] is the sub-list for method output_type
-	18, // [18:21] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	19, // 11: cribwork.coordinator.CommitResponse.unmet:type_name -> cribwork.coordinator.Unmet
+	10, // 12: cribwork.coordinator.Conflict.ticket:type_name -> cribwork.coordinator.Ticket
+	1,  // 13: cribwork.coordinator.WaitRequest.read_spans:type_name -> cribwork.coordinator.Span
+	14, // 14: cribwork.coordinator.ApplyRequest.conditions:type_name -> cribwork.coordinator.Condition
+	15, // 15: cribwork.coordinator.ApplyRequest.changes:type_name -> cribwork.coordinator.Change
+	16, // 16: cribwork.coordinator.Change.expiring:type_name -> cribwork.coordinator.Expiring
+	14, // 17: cribwork.coordinator.Change.expect:type_name -> cribwork.coordinator.Condition
+	18, // 18: cribwork.coordinator.ApplyResponse.applied:type_name -> cribwork.coordinator.Applied
+	19, // 19: cribwork.coordinator.ApplyResponse.unmet:type_name -> cribwork.coordinator.Unmet
+	20, // 20: cribwork.coordinator.Applied.keys:type_name -> cribwork.coordinator.KeyState
+	20, // 21: cribwork.coordinator.Unmet.found:type_name -> cribwork.coordinator.KeyState
+	0,  // 22: cribwork.coordinator.Coordinator.Read:input_type -> cribwork.coordinator.ReadRequest
+	6,  // 23: cribwork.coordinator.Coordinator.Commit:input_type -> cribwork.coordinator.CommitRequest
+	13, // 24: cribwork.coordinator.Coordinator.Apply:input_type -> cribwork.coordinator.ApplyRequest
+	11, // 25: cribwork.coordinator.Coordinator.Wait:input_type -> cribwork.coordinator.WaitRequest
+	3,  // 26: cribwork.coordinator.Coordinator.Read:output_type -> cribwork.coordinator.ReadResponse
+	7,  // 27: cribwork.coordinator.Coordinator.Commit:output_type -> cribwork.coordinator.CommitResponse
+	17, // 28: cribwork.coordinator.Coordinator.Apply:output_type -> cribwork.coordinator.ApplyResponse
+	12, // 29: cribwork.coordinator.Coordinator.Wait:output_type -> cribwork.coordinator.WaitResponse
+	26, // [26:30] is the sub-list for method output_type
+	22, // [22:26] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_cribwork_coordinator_proto_init() }
@@ -1540,33 +1979,44 @@ func file_cribwork_coordinator_proto_init() {
 	file_cribwork_coordinator_proto_msgTypes[7].OneofWrappers = []any{
 		(*CommitResponse_Committed)(nil),
 		(*CommitResponse_Conflict)(nil),
+		(*CommitResponse_Unmet)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[12].OneofWrappers = []any{
+	file_cribwork_coordinator_proto_msgTypes[14].OneofWrappers = []any{
 		(*Condition_Equals)(nil),
 		(*Condition_Absent)(nil),
 		(*Condition_Version)(nil),
 		(*Condition_AtLeast)(nil),
 		(*Condition_AtMost)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[13].OneofWrappers = []any{
+	file_cribwork_coordinator_proto_msgTypes[15].OneofWrappers = []any{
 		(*Change_Put)(nil),
 		(*Change_Delete)(nil),
 		(*Change_Add)(nil),
 		(*Change_Min)(nil),
 		(*Change_Max)(nil),
+		(*Change_Append)(nil),
+		(*Change_Expiring)(nil),
+		(*Change_Expect)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[14].OneofWrappers = []any{
+	file_cribwork_coordinator_proto_msgTypes[16].OneofWrappers = []any{
+		(*Expiring_Put)(nil),
+		(*Expiring_Add)(nil),
+		(*Expiring_Min)(nil),
+		(*Expiring_Max)(nil),
+		(*Expiring_Append)(nil),
+	}
+	file_cribwork_coordinator_proto_msgTypes[17].OneofWrappers = []any{
 		(*ApplyResponse_Applied)(nil),
 		(*ApplyResponse_Unmet)(nil),
 	}
-	file_cribwork_coordinator_proto_msgTypes[17].OneofWrappers = []any{}
+	file_cribwork_coordinator_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cribwork_coordinator_proto_rawDesc), len(file_cribwork_coordinator_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   18,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

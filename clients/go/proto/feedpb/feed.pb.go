@@ -199,7 +199,9 @@ type Change struct {
 	StartTs  uint64                 `protobuf:"varint,4,opt,name=start_ts,json=startTs,proto3" json:"start_ts,omitempty"`
 	CommitTs uint64                 `protobuf:"varint,5,opt,name=commit_ts,json=commitTs,proto3" json:"commit_ts,omitempty"`
 	// Set on the last change of its transaction within the feed's spans. Never set in an unordered feed.
-	Last          bool `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`
+	Last bool `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`
+	// When the value expires, in Unix milliseconds; 0 if it does not. A deletion follows soon after that.
+	DeadlineMs    uint64 `protobuf:"varint,7,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -274,6 +276,13 @@ func (x *Change) GetLast() bool {
 		return x.Last
 	}
 	return false
+}
+
+func (x *Change) GetDeadlineMs() uint64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
 }
 
 type FollowRequest struct {
@@ -1763,14 +1772,16 @@ const file_cribwork_feed_proto_rawDesc = "" +
 	"\bPosition\x12\x0e\n" +
 	"\x02ts\x18\x01 \x01(\x04R\x02ts\x12\x19\n" +
 	"\bstart_ts\x18\x02 \x01(\x04R\astartTs\x12\x10\n" +
-	"\x03key\x18\x03 \x01(\fR\x03key\"\x96\x01\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\"\xb7\x01\n" +
 	"\x06Change\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
 	"\adeleted\x18\x03 \x01(\bR\adeleted\x12\x19\n" +
 	"\bstart_ts\x18\x04 \x01(\x04R\astartTs\x12\x1b\n" +
 	"\tcommit_ts\x18\x05 \x01(\x04R\bcommitTs\x12\x12\n" +
-	"\x04last\x18\x06 \x01(\bR\x04last\"\xa9\x02\n" +
+	"\x04last\x18\x06 \x01(\bR\x04last\x12\x1f\n" +
+	"\vdeadline_ms\x18\a \x01(\x04R\n" +
+	"deadlineMs\"\xa9\x02\n" +
 	"\rFollowRequest\x12)\n" +
 	"\x05spans\x18\x01 \x03(\v2\x13.cribwork.feed.SpanR\x05spans\x12-\n" +
 	"\x05after\x18\x02 \x01(\v2\x17.cribwork.feed.PositionR\x05after\x12\x1c\n" +
