@@ -13,26 +13,30 @@ Calls retry and move to other nodes until their timeout. After any `Error` excep
 """
 
 from ._blocking import Client, Feed, Snapshot, Transaction
-from ._changes import Value
+from ._changes import Log, Ttl, Value
 from ._client import AsyncClient
 from ._events import Change, Checkpoint, Position
 from ._feed import AsyncFeed
-from ._one_shot import Applied, ConditionFailed, KeyState, OneShot
-from ._scan import Row
+from ._one_shot import Applied, OneShot
+from ._scan import Item, Row
 from ._snapshot import AsyncSnapshot
+from ._state import ConditionFailed, KeyState
 from ._tls import Tls
-from ._transaction import AsyncTransaction
+from ._transaction import AsyncTransaction, LogEntry
 from .errors import (
     Closed,
     DeadlineExceeded,
     Denied,
     Error,
+    Fenced,
     HistoryDestroyed,
     InvalidRequest,
     KeyspaceNotFound,
+    LogDamaged,
     NotInteger,
     OutcomeUnknown,
     Overflow,
+    TooManyWaiters,
     TooOld,
     Unsupported,
 )
@@ -53,12 +57,17 @@ __all__ = [
     "Denied",
     "Error",
     "Feed",
+    "Fenced",
     "Float32",
     "HistoryDestroyed",
     "InvalidRequest",
+    "Item",
     "Key",
     "KeyState",
     "KeyspaceNotFound",
+    "Log",
+    "LogDamaged",
+    "LogEntry",
     "NotInteger",
     "OneShot",
     "OutcomeUnknown",
@@ -68,8 +77,10 @@ __all__ = [
     "Snapshot",
     "Span",
     "Tls",
+    "TooManyWaiters",
     "TooOld",
     "Transaction",
+    "Ttl",
     "Unsupported",
     "Value",
     "pack",

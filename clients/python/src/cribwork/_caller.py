@@ -2,6 +2,7 @@
 
 import time
 from enum import Enum, auto
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
@@ -24,7 +25,7 @@ NODE_SECONDS = 10.0
 # A node refuses a larger message without a code, which would look like a lost response.
 REQUEST_BYTES_MAX = 16 << 20
 
-_SERVICE = "/cribwork.coordinator.Coordinator/"
+SERVICE = "/cribwork.coordinator.Coordinator/"
 
 
 class Effect(Enum):
@@ -34,6 +35,19 @@ class Effect(Enum):
     # The cluster recognises a repeat.
     ONCE = auto()
     EACH_TIME = auto()
+
+
+class Response(NamedTuple):
+    payload: bytes
+    # An earlier attempt may have made the changes, or may still make them.
+    follows_loss: bool
+
+
+def payload_of(request: Message) -> bytes:
+    payload = request.SerializeToString()
+    if len(payload) > REQUEST_BYTES_MAX:
+        raise InvalidRequest(f"the request has {len(payload)} bytes; the limit of a transaction is 8 MiB")
+    return payload
 
 
 class _Limit:
@@ -111,9 +125,12 @@ class Caller:
         await self.runtime.wait([self.endpoints.closed], min(seconds, deadline.left()))
 
     async def call(self, method: str, request: Message, effect: Effect, deadline: Deadline) -> bytes:
-        payload = request.SerializeToString()
-        if len(payload) > REQUEST_BYTES_MAX:
-            raise InvalidRequest(f"the request has {len(payload)} bytes; the limit of a transaction is 8 MiB")
+        """`method` is the name of one of the coordinator's, or a whole path."""
+        return (await self.exchange(method, request, effect, deadline)).payload
+
+    async def exchange(self, method: str, request: Message, effect: Effect, deadline: Deadline) -> Response:
+        path = method if method.startswith("/") else SERVICE + method
+        payload = payload_of(request)
         seconds = min(ATTEMPT_SECONDS + len(payload) // BYTES_PER_SECOND, NODE_SECONDS)
         pauses = Backoff()
         timeouts = 0
@@ -124,13 +141,13 @@ class Caller:
         while deadline.left():
             attempt = _Attempt(self.runtime, seconds, deadline)
             try:
-                result = await attempt.run(self.endpoints.choose(), _SERVICE + method, payload, effect)
+                result = await attempt.run(self.endpoints.choose(), path, payload, effect)
             except Failure as failure:
                 result = failure
             except Closed as closed:
                 raise unknown(closed) if was_lost else closed from None
             if isinstance(result, bytes):
-                return result
+                return Response(result, was_lost)
             was_lost = was_lost or (effect is not Effect.NONE and result.is_lost)
             if attempt.limit.has_cut_short(result):
                 cut_short = result.error()

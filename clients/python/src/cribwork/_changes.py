@@ -1,33 +1,46 @@
-"""The changes of a transaction, and what they make of a value."""
+"""The conditions and changes of a transaction, and what they make of a value."""
 
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Self, TypeAlias
+from datetime import timedelta
+from typing import Any, Self, TypeAlias
 
 from . import coordinator_pb2 as pb
-from .errors import NotInteger, Overflow
-from .keys import Key, to_bytes
+from ._quoting import quoted
+from .errors import InvalidRequest, NotInteger, Overflow
+from .keys import Element, Key, pack, to_bytes
 
 Value: TypeAlias = bytes | str | int
 """Text is stored as UTF-8, and an integer as decimal text."""
+Ttl: TypeAlias = float | timedelta
+"""A time to live. A number stands for seconds."""
+Log: TypeAlias = str | tuple[Element, ...]
+"""Entry n of the log "orders" has the key `("orders", n)`, and that of `("orders", 7)` the key `("orders", 7, n)`."""
 
-# A message shows so many bytes of a key.
-QUOTED_BYTES_MAX = 100
+TTL_SECONDS_MIN = 0.001
+TTL_SECONDS_MAX = 3653 * 24 * 60 * 60
 
 _INTEGERS = range(-(1 << 63), 1 << 63)
 _DECIMAL = re.compile(rb"([+-]?)0*(\d{1,19})")
 
 
 class Changes(ABC):
-    """The methods that change keys. They send nothing, and return their object so that they can be chained."""
+    """The methods that test and change keys. They send nothing, and return their object so that they can be chained.
+
+    A condition tests the newest state before the transaction's changes, and causes no conflict. If it does not hold,
+    the transaction fails with `ConditionFailed`.
+    """
 
     @abstractmethod
     def _change(self, change: pb.Change) -> None: ...
 
-    def put(self, key: Key, value: Value) -> Self:
-        """Set the value of a key."""
-        self._change(pb.Change(key=to_bytes(key), put=value_bytes(value)))
+    @abstractmethod
+    def _expect(self, condition: pb.Condition) -> None: ...
+
+    def put(self, key: Key, value: Value, *, ttl: Ttl | None = None) -> Self:
+        """Set the value of a key. It expires `ttl` after the commit, or else never."""
+        self._change(_change_of(to_bytes(key), ttl, put=value_bytes(value)))
         return self
 
     def delete(self, key: Key) -> Self:
@@ -35,24 +48,72 @@ class Changes(ABC):
         self._change(pb.Change(key=to_bytes(key), delete=True))
         return self
 
-    def add(self, key: Key, amount: int) -> Self:
-        """Add to the integer that a key has at the commit, or to 0. It causes no conflict unless the key is read."""
-        self._change(pb.Change(key=to_bytes(key), add=operand(amount)))
+    def add(self, key: Key, amount: int, *, ttl: Ttl | None = None) -> Self:
+        """Add to the integer that a key has at the commit, or to 0. It causes no conflict unless the key is read.
+
+        The key keeps its deadline, so `ttl` applies only if it is absent.
+        """
+        self._change(_change_of(to_bytes(key), ttl, add=operand(amount)))
         return self
 
-    def min(self, key: Key, number: int) -> Self:
+    def min(self, key: Key, number: int, *, ttl: Ttl | None = None) -> Self:
         """Like `add`, but keep the smaller integer. An absent key gets `number`."""
-        self._change(pb.Change(key=to_bytes(key), min=operand(number)))
+        self._change(_change_of(to_bytes(key), ttl, min=operand(number)))
         return self
 
-    def max(self, key: Key, number: int) -> Self:
+    def max(self, key: Key, number: int, *, ttl: Ttl | None = None) -> Self:
         """Like `add`, but keep the larger integer. An absent key gets `number`."""
-        self._change(pb.Change(key=to_bytes(key), max=operand(number)))
+        self._change(_change_of(to_bytes(key), ttl, max=operand(number)))
+        return self
+
+    def expect(self, key: Key, value: Value | None) -> Self:
+        """Require that a key has this value, or is absent if that is None."""
+        if value is None:
+            self._expect(pb.Condition(key=to_bytes(key), absent=True))
+        else:
+            self._expect(pb.Condition(key=to_bytes(key), equals=value_bytes(value)))
+        return self
+
+    def expect_version(self, key: Key, version: int) -> Self:
+        """Require the version that a `KeyState` has reported."""
+        self._expect(pb.Condition(key=to_bytes(key), version=version))
+        return self
+
+    def expect_at_least(self, key: Key, bound: int) -> Self:
+        """Require an integer of at least `bound`. An absent key counts as 0."""
+        self._expect(pb.Condition(key=to_bytes(key), at_least=operand(bound)))
+        return self
+
+    def expect_at_most(self, key: Key, bound: int) -> Self:
+        """Require an integer of at most `bound`. An absent key counts as 0."""
+        self._expect(pb.Condition(key=to_bytes(key), at_most=operand(bound)))
         return self
 
 
-def quoted(key: bytes) -> str:
-    return repr(key[:QUOTED_BYTES_MAX]) + ("..." if len(key) > QUOTED_BYTES_MAX else "")
+def _change_of(key: bytes, ttl: Ttl | None, **action: Any) -> pb.Change:
+    if ttl is None:
+        return pb.Change(key=key, **action)
+    return pb.Change(key=key, expiring=pb.Expiring(ttl_ms=ttl_ms(ttl), **action))
+
+
+def append_to(log: Log, value: Value, ttl: Ttl | None) -> pb.Change:
+    if not isinstance(log, str | tuple):
+        raise TypeError(f"a log's name must be str or a tuple, not {type(log).__name__}")
+    if log == ():
+        raise InvalidRequest("a log's name needs at least one element")
+    return _change_of(pack((log,) if isinstance(log, str) else log), ttl, append=value_bytes(value))
+
+
+def ttl_ms(ttl: Ttl) -> int:
+    seconds = ttl.total_seconds() if isinstance(ttl, timedelta) else ttl
+    if not isinstance(seconds, int | float) or isinstance(seconds, bool):
+        raise TypeError(f"a time to live must be seconds or a timedelta, not {type(ttl).__name__}")
+    if not TTL_SECONDS_MIN <= seconds <= TTL_SECONDS_MAX:
+        raise InvalidRequest(
+            f"the time to live is {seconds} s, but must be from 1 ms to ten years",
+            hint="give it in seconds, or pass None for a value that does not expire",
+        )
+    return round(seconds * 1000)
 
 
 def value_bytes(value: Value) -> bytes:
@@ -82,22 +143,29 @@ def integer(key: bytes, value: bytes | None) -> int:
     raise NotInteger(f"key {quoted(key)} does not hold an integer")
 
 
+def action_of(change: pb.Change) -> tuple[str | None, Any]:
+    """Return the name of a change's action and its operand, with or without a time to live."""
+    inner = change.expiring if change.HasField("expiring") else change
+    name = inner.WhichOneof("action")
+    return name, name and getattr(inner, name)
+
+
 def replaces(changes: Sequence[pb.Change]) -> bool:
     """Return whether the result of these changes is independent of the stored value."""
-    return bool(changes) and changes[0].WhichOneof("action") in ("put", "delete")
+    return bool(changes) and action_of(changes[0])[0] in ("put", "delete")
 
 
 def evaluate(value: bytes | None, changes: Sequence[pb.Change]) -> bytes | None:
     for change in changes:
-        match change.WhichOneof("action"):
-            case "put":
-                value = change.put
-            case "delete":
+        match action_of(change):
+            case "put", new:
+                value = new
+            case "delete", _:
                 value = None
-            case "add":
-                value = b"%d" % operand(integer(change.key, value) + change.add)
-            case "min":
-                value = b"%d" % (change.min if value is None else min(integer(change.key, value), change.min))
-            case "max":
-                value = b"%d" % (change.max if value is None else max(integer(change.key, value), change.max))
+            case "add", amount:
+                value = b"%d" % operand(integer(change.key, value) + amount)
+            case "min", number:
+                value = b"%d" % (number if value is None else min(integer(change.key, value), number))
+            case "max", number:
+                value = b"%d" % (number if value is None else max(integer(change.key, value), number))
     return value

@@ -1,11 +1,13 @@
 """The asynchronous client. The blocking client wraps it, with another runtime."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, ClassVar, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, overload
 
 from . import coordinator_pb2 as pb
 from ._caller import Caller
+from ._changes import Ttl, Value
 from ._connection import Settings
+from ._cursor import CursorOptions, delete_cursor
 from ._endpoints import Endpoints
 from ._events import Position
 from ._feed import AsyncFeed
@@ -18,10 +20,12 @@ from ._snapshot import AsyncSnapshot
 from ._timing import Deadline
 from ._tls import Tls
 from ._transaction import AsyncTransaction
+from .errors import Error
 from .keys import Key, Span
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
+Parameters = ParamSpec("Parameters")
 
 DEFAULT_ENDPOINT = "127.0.0.1:20160"
 DEFAULT_TIMEOUT = 30.0
@@ -67,13 +71,27 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> T: ...
 
+    @overload
     async def run(
         self,
-        function: Callable[[AsyncTransaction, *Arguments], Any],
-        *arguments: *Arguments,
-        timeout: float | None = None,
+        function: Callable[Concatenate[AsyncTransaction, Parameters], Awaitable[T]],
+        *arguments: Parameters.args,
+        **keywords: Parameters.kwargs,
+    ) -> T: ...
+
+    @overload
+    async def run(
+        self,
+        function: Callable[Concatenate[AsyncTransaction, Parameters], T],
+        *arguments: Parameters.args,
+        **keywords: Parameters.kwargs,
+    ) -> T: ...
+
+    # mypy cannot match variadic arguments with an implementation that also takes keywords.
+    async def run(  # type: ignore[misc]
+        self, function: Callable[..., Any], *arguments: Any, timeout: float | None = None, **keywords: Any
     ) -> Any:
-        """Call `function(transaction, *arguments)`, commit its changes, and return its result.
+        """Call `function(transaction, *arguments, **keywords)`, commit its changes, and return its result.
 
         If something that it has read has changed, it is called again, so it must have no other effects. If it raises an
         exception, nothing is changed. A commit whose response is lost is repeated, and takes effect at most once. If no
@@ -81,13 +99,54 @@ class AsyncClient:
 
         A function that reads must be asynchronous. If it must run again after it has taken items from an iterator that
         it did not make itself, this raises `InvalidRequest`.
+
+        `timeout` is not passed on. It covers all runs and waits. Without it, a wait has no limit while some node
+        responds, and the client's timeout starts again after each.
         """
 
         async def call(transaction: WatchedTransaction) -> Any:
-            return await transaction._outcome(function(transaction, *arguments))
+            return await transaction._outcome(lambda: function(transaction, *arguments, **keywords))
 
-        deadline = Deadline(self._caller.timeout(timeout))
-        return await run(self._caller, WatchedTransaction, call, Inputs(function, arguments), deadline)
+        return await run(self._caller, WatchedTransaction, call, Inputs(function, arguments, keywords), timeout)
+
+    async def get(self, key: Key, *, timeout: float | None = None) -> bytes | None:
+        """Return the newest value of a key, or None if it is absent."""
+        return await self.snapshot(timeout=timeout).get(key)
+
+    async def put(self, key: Key, value: Value, *, ttl: Ttl | None = None, timeout: float | None = None) -> None:
+        """Set the value of a key, in a transaction of its own."""
+        await self.run(lambda tx: tx.put(key, value, ttl=ttl), timeout=timeout)
+
+    async def delete(self, key: Key, *, timeout: float | None = None) -> None:
+        """Remove a key, in a transaction of its own."""
+        await self.run(lambda tx: tx.delete(key), timeout=timeout)
+
+    async def delete_span(self, keys: Key | Span, *, timeout: float | None = None) -> int:
+        """Delete the keys with a prefix, or in a span, and return their number.
+
+        That is atomic up to 10,000 keys, or 4 MiB of keys. A larger span takes several transactions, in key order and
+        each with the timeout. If one fails, those before it stay committed.
+        """
+
+        async def delete_batch(transaction: AsyncTransaction, after: bytes | None) -> tuple[list[bytes], bool]:
+            found, has_more = await transaction._batch(keys, after)
+            for key in found:
+                transaction.delete(key)
+            return found, has_more
+
+        count = 0
+        after: bytes | None = None
+        while True:
+            try:
+                found, has_more = await self.run(delete_batch, after, timeout=timeout)
+            except Error as error:
+                if count:
+                    error.add_note(f"Earlier batches have deleted {count} keys.")
+                raise
+            count += len(found)
+            if not has_more:
+                return count
+            after = found[-1]
 
     def snapshot(self, timestamp: int | None = None, *, timeout: float | None = None) -> AsyncSnapshot:
         """Return the snapshot at the timestamp of a commit or a checkpoint, or else at the time of its first read.
@@ -112,19 +171,33 @@ class AsyncClient:
         return await apply(self._caller, request, deadline)
 
     async def follow(
-        self, *keys: Key | Span, after: Position | int | None = None, timeout: float | None = None
+        self,
+        *keys: Key | Span,
+        after: Position | int | None = None,
+        timeout: float | None = None,
+        cursor: str | None = None,
+        reset: bool = False,
+        max_lag: float | None = None,
     ) -> AsyncFeed:
         """Open a change feed of some prefixes or spans, or of all keys.
 
         It starts after a position or a timestamp. By default it starts now, and continues the snapshot at
         `feed.position.timestamp`. The timeout limits the wait for each event, and may be `math.inf`.
+
+        `cursor` names a position that the cluster stores, and that `feed.commit` moves. If it exists, the feed starts
+        there, and needs the same keys as before, unless `reset` is set. The cluster keeps the history after a cursor
+        while that is at most `max_lag` seconds behind, by default a day.
         """
+        if cursor is None and (reset or max_lag is not None):
+            raise ValueError("reset and max_lag need a cursor")
         seconds = self._caller.timeout(timeout)
         deadline = Deadline(seconds)
         self._caller.endpoints.check_open()
         prefix = await self._keyspace_prefix(deadline) if self._caller.keyspace else b""
         feed = AsyncFeed(self._caller, prefix, keys, Position(after) if isinstance(after, int) else after, seconds)
-        if after is None:
+        if cursor is not None:
+            await feed._open_cursor(CursorOptions(cursor, reset, max_lag), deadline)
+        elif after is None:
             try:
                 await feed._fill(deadline)
                 feed._take()
@@ -133,8 +206,12 @@ class AsyncClient:
                 raise
         return feed
 
+    async def delete_cursor(self, name: str, *, timeout: float | None = None) -> None:
+        """Delete a cursor if it exists, so that it no longer holds back garbage collection."""
+        await delete_cursor(self._caller, name, Deadline(self._caller.timeout(timeout)))
+
     async def close(self) -> None:
-        """End all feeds, and close the connection once its requests have returned. Later calls raise `Closed`."""
+        """End all feeds and waits, and disconnect once other requests have returned. Later calls raise `Closed`."""
         self._caller.endpoints.close()
 
     async def __aenter__(self) -> Self:

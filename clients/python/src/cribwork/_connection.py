@@ -4,6 +4,7 @@ import importlib
 import json
 import os
 import sys
+import time
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -32,6 +33,15 @@ _OPTIONS = (
     # A configuration from DNS could have gRPC repeat calls.
     ("grpc.service_config_disable_resolution", 1),
 )
+# A long poll is silent, so only pings show that its node is frozen or gone.
+_WAIT_OPTIONS = (
+    ("grpc.keepalive_time_ms", 2000),
+    ("grpc.keepalive_timeout_ms", 4000),
+    ("grpc.http2.ping_timeout_ms", 4000),
+    ("grpc.http2.max_pings_without_data", 0),
+    # Despite its name, this limits the time to connect.
+    ("grpc.min_reconnect_backoff_ms", 6000),
+)
 _PROXY_HINT = "to connect directly, pass no_proxy=True to the client, or add the host to the variable no_proxy"
 
 
@@ -54,11 +64,14 @@ class Request(NamedTuple):
 class Connection:
     """A connection that no other shares, so that a load balancer chooses a node for it. It opens at its first call."""
 
-    def __init__(self, address: str, settings: Settings) -> None:
+    def __init__(self, address: str, settings: Settings, *, is_for_waits: bool = False) -> None:
         if sys.is_finalizing():
             raise Error("gRPC cannot connect while the program exits", hint="make the call earlier, or through atexit")
         self.address = address
         self.closed: Pending[None] = Pending()
+        self.used_at = time.monotonic()
+        """When its last call has ended."""
+        self._is_for_waits = is_for_waits
         self._process = os.getpid()
         self._proxy = None if settings.no_proxy else _web_proxy.describe(address)
         self._calls: set[Pending[bytes | Failure]] = set()
@@ -79,7 +92,18 @@ class Connection:
 
     @property
     def has_calls(self) -> bool:
+        """Whether a fork should wait. A poll would take too long, and loses nothing if it is cancelled."""
+        if self._is_for_waits and self._channel is not None:
+            return False
         return not self.closed.is_done and not all(call.is_done for call in self._calls.copy())
+
+    @property
+    def call_count(self) -> int:
+        return len(self._calls)
+
+    @property
+    def takes_calls(self) -> bool:
+        return self._retired is None and self._process == os.getpid()
 
     @property
     def is_inherited(self) -> bool:
@@ -170,6 +194,8 @@ class Connection:
         # Without a scheme, gRPC would take a host such as "dns" or "unix" for one.
         target = f"dns:///{self.address}"
         options = [*_OPTIONS, ("grpc.enable_http_proxy", int(self._proxy is not None))]
+        if self._is_for_waits:
+            options += _WAIT_OPTIONS
         if tls is None:
             return grpc.insecure_channel(target, options)
         if tls.server_name:
@@ -205,6 +231,7 @@ class Connection:
 
     def _end(self, call: Pending[bytes | Failure]) -> None:
         self._calls.discard(call)
+        self.used_at = time.monotonic()
         if self._retired:
             self.retire()
 

@@ -4,15 +4,19 @@ import math
 import os
 import random
 import re
+import time
 from collections.abc import Iterator, Sequence
 from itertools import cycle
 from typing import NoReturn
 
 from . import _fork, _gevent, _threads
 from ._connection import Connection, Settings
-from ._link import Link
+from ._link import IDLE_SECONDS_MAX, Link
 from ._pending import Pending
 from .errors import Closed, Error
+
+# gRPC queues the calls beyond a peer's limit. That is 1,024 for a node, but 100 for some proxies.
+WAITS_PER_CONNECTION_MAX = 90
 
 _ADDRESS = re.compile(r"(?:\[[^\]\s]+\]|[^\s:/,\[\]]+):(\d{1,5})")
 
@@ -29,6 +33,7 @@ class Endpoints:
         self._process: int | None = None
         # The newest link to each address, also after it has ended.
         self._links: dict[str, Link] = {}
+        self._for_waits: set[Connection] = set()
         self.closed: Pending[None] = Pending()
 
     def __reduce__(self) -> NoReturn:
@@ -68,8 +73,35 @@ class Endpoints:
         address = min(self._addresses, key=rank)
         return usable.get(address) or self._open(address, links.get(address))
 
+    def choose_for_wait(self) -> Connection:
+        """Return a connection that has only long polls, and room for another."""
+        self.check_open()
+        chosen = None
+        for connection in self._for_waits.copy():
+            is_idle = not connection.call_count and time.monotonic() - connection.used_at > IDLE_SECONDS_MAX
+            if is_idle or not connection.takes_calls:
+                connection.retire()
+                self._for_waits.discard(connection)
+            elif not chosen and connection.call_count < WAITS_PER_CONNECTION_MAX:
+                chosen = connection
+        if not chosen:
+            chosen = Connection(self.choose().connection.address, self._settings, is_for_waits=True)
+            self._for_waits.add(chosen)
+            if self.closed.is_done:
+                chosen.retire()
+        return chosen
+
+    def give_up_for_waits(self, connection: Connection) -> None:
+        """Note that a poll has failed. A probe decides whether the other calls leave its endpoint too."""
+        if connection.takes_calls:
+            connection.retire()
+            if link := self._links.get(connection.address):
+                link.doubt()
+
     def close(self) -> None:
         self.closed.complete(None)
+        for connection in self._for_waits.copy():
+            connection.retire()
         for link in self._links.copy().values():
             link.end()
 

@@ -41,7 +41,8 @@ class Position:
 class Change:
     """A committed put, or a deletion if `value` is None.
 
-    `start_ts` identifies the transaction, and `last` marks its last change among the feed's keys.
+    `start_ts` identifies the transaction, and `last` marks its last change among the feed's keys. `deadline` is the
+    Unix time at which the value expires, or None. A deletion follows soon after it.
     """
 
     key: bytes
@@ -49,6 +50,7 @@ class Change:
     start_ts: int
     commit_ts: int
     last: bool
+    deadline: float | None = None
 
 
 @dataclass(frozen=True)

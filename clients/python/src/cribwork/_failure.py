@@ -6,22 +6,29 @@ from . import errors
 
 _ERRORS: dict[str, type[errors.Error]] = {
     "CW-AUTH-DENIED": errors.Denied,
+    "CW-FEED-FENCED": errors.Fenced,
     "CW-FEED-HISTORY-DESTROYED": errors.HistoryDestroyed,
     "CW-FEED-TOO-OLD": errors.TooOld,
     "CW-FEED-UNSUPPORTED": errors.Unsupported,
     "CW-KEYSPACE-NOT-FOUND": errors.KeyspaceNotFound,
     "CW-KEYSPACE-UNSUPPORTED": errors.Unsupported,
+    "CW-LOG-COUNTER": errors.LogDamaged,
+    "CW-LOG-ENTRY-TAKEN": errors.LogDamaged,
     "CW-ONESHOT-NOT-INTEGER": errors.NotInteger,
     "CW-ONESHOT-OVERFLOW": errors.Overflow,
     "CW-ONESHOT-TOO-LARGE": errors.InvalidRequest,
     "CW-ONESHOT-UNSUPPORTED": errors.Unsupported,
     "CW-SERVER-NOT-AGREED": errors.Unsupported,
     "CW-TXN-TOO-OLD": errors.TooOld,
+    "CW-WAIT-LIMIT": errors.TooManyWaiters,
 }
 _ERRORS_BY_STATUS: dict[str, type[errors.Error]] = {
     "INVALID_ARGUMENT": errors.InvalidRequest,
     "PERMISSION_DENIED": errors.Denied,
 }
+
+# A node of an older release sees a change without an action, which this client never sends.
+_UNKNOWN_ACTION = re.compile(r"change \d+ needs put, delete")
 
 _PROXY_CODE = "CW-CLIENT-PROXY"
 # gRPC reports the HTTP status of a proxy, and that it has no connection for a call, only in its message.
@@ -67,12 +74,17 @@ class Failure(Exception):
 
     @property
     def is_retryable(self) -> bool:
-        return self.blames_node or self.status in ("ABORTED", "RESOURCE_EXHAUSTED")
+        # Waiters may stay for hours, so a place is unlikely to become free.
+        is_busy = self.status in ("ABORTED", "RESOURCE_EXHAUSTED") and self.code != errors.TooManyWaiters.code
+        return self.blames_node or is_busy
 
     def error(self) -> errors.Error:
         if self.status == "UNIMPLEMENTED" and not self.code:
             hint = "check that the endpoint is a node's gRPC port, and upgrade all nodes"
             return errors.Unsupported(f"the node does not know this call: {self.message}", hint=hint)
+        if self.status == "INVALID_ARGUMENT" and _UNKNOWN_ACTION.search(self.message):
+            message = "the node's release has no expiry, no logs, and no conditions in a transaction"
+            return errors.Unsupported(message, code="CW-SERVER-NOT-AGREED", hint="upgrade all nodes")
         kind = _ERRORS.get(self.code) or _ERRORS_BY_STATUS.get(self.status, errors.Error)
         return kind(self.message, code=self.code, hint=self.hint)
 

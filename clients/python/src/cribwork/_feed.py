@@ -6,13 +6,14 @@ from typing import Any, Self, TypeAlias
 
 from . import feed_pb2 as pb
 from ._caller import Caller
+from ._cursor import Cursor, CursorOptions, open_cursor, wire_position
 from ._events import Change, Checkpoint, Position
 from ._failure import Failure
 from ._page import Page
 from ._pending import Pending
 from ._stream import Stream
-from ._timing import Backoff, Deadline
-from .errors import Closed, Error
+from ._timing import Backoff, Deadline, unix_time
+from .errors import Closed, Error, InvalidRequest
 from .keys import Key, Span, bounds
 
 # How long a feed waits before it also asks another node. An idle feed has a checkpoint every second.
@@ -75,6 +76,7 @@ class AsyncFeed:
         self._closed: Pending[None] = Pending()
         self._closers = (self._closed, caller.endpoints.closed)
         self._response = _Response(after)
+        self._cursor: Cursor | None = None
 
     @property
     def position(self) -> Position:
@@ -90,6 +92,16 @@ class AsyncFeed:
         """
         await self._fill()
         return self._take()
+
+    async def commit(self) -> None:
+        """Store `position` in the feed's cursor. Raise `Fenced` if another consumer has opened that since.
+
+        Commit checkpoints even while nothing changes, or the cursor falls behind.
+        """
+        if self._cursor is None:
+            raise InvalidRequest("the feed has no cursor", hint="pass cursor=NAME to follow")
+        position = wire_position(self.position, self._prefix)
+        await self._cursor.commit(self._caller, position, Deadline(min(self._timeout, self._caller.timeout(None))))
 
     async def close(self) -> None:
         """End the feed, and any loop over it."""
@@ -109,6 +121,15 @@ class AsyncFeed:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    async def _open_cursor(self, options: CursorOptions, deadline: Deadline) -> None:
+        after = self._response.position
+        wanted = wire_position(after, self._prefix) if after else None
+        opened = await open_cursor(self._caller, options, self._spans, wanted, deadline)
+        self._cursor = Cursor(opened.name, opened.generation)
+        # Only the caller's form of a position says which cluster it is from.
+        if (stored := opened.position) != wanted:
+            self._response = _Response(Position(stored.ts, 0, stored.start_ts, stored.key.removeprefix(self._prefix)))
 
     def _take(self) -> Change | Checkpoint:
         return self._response.take(lambda item: item[0])
@@ -154,7 +175,8 @@ class AsyncFeed:
         events: list[_Event] = []
         for it in message.changes:
             key = it.key.removeprefix(self._prefix)
-            change = Change(key, None if it.deleted else it.value, it.start_ts, it.commit_ts, it.last)
+            value = None if it.deleted else it.value
+            change = Change(key, value, it.start_ts, it.commit_ts, it.last, unix_time(it.deadline_ms))
             events.append((change, Position(it.commit_ts, cluster, it.start_ts, key, message.history_id)))
         if message.checkpoint:
             position = Position(message.checkpoint, message.cluster_id, history=message.history_id)
@@ -169,8 +191,7 @@ class AsyncFeed:
         scope = pb.SCOPE_KEYSPACE if self._caller.keyspace else pb.SCOPE_V1
         request = pb.FollowRequest(spans=self._spans, scope=scope)
         if after := response.position:
-            key = self._prefix + after.key if after.start_ts else b""
-            request.after.CopyFrom(pb.Position(ts=after.timestamp, start_ts=after.start_ts, key=key))
+            request.after.CopyFrom(wire_position(after, self._prefix))
             request.cluster_id = after.cluster
             request.history_id = after.history
             request.identified = after.cluster != 0

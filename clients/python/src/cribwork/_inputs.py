@@ -8,7 +8,7 @@ import dis
 import io
 import itertools
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from types import AsyncGeneratorType, CodeType, FunctionType, GeneratorType, MethodType
 from typing import Any, NamedTuple
@@ -29,8 +29,9 @@ _Named = tuple[str, Any]
 
 
 class Inputs:
-    def __init__(self, function: object, arguments: Sequence[object]) -> None:
+    def __init__(self, function: object, arguments: Sequence[object], keywords: Mapping[str, object]) -> None:
         roots = [("function", function), *((f"in argument {number}", it) for number, it in enumerate(arguments, 1))]
+        roots += [(f"`{name}`", it) for name, it in keywords.items()]
         self._iterators = [(name, iterator, _progress(iterator)) for name, iterator in _Search(roots).iterators()]
 
     def advanced(self) -> str | None:

@@ -7,11 +7,12 @@ from typing import Self
 
 from . import coordinator_pb2 as pb
 from ._caller import Caller, Effect
-from ._changes import Changes, Value, integer, operand, quoted, value_bytes
+from ._changes import Changes, Log, Ttl, Value, action_of, append_to, ttl_ms
 from ._failure import unknown, violation
 from ._reader import Reader
+from ._state import KeyState, condition_failed, state_of
 from ._timing import Deadline
-from .errors import Error
+from .errors import Error, InvalidRequest
 from .keys import Key, to_bytes
 
 
@@ -19,11 +20,16 @@ class OneShot(Changes):
     """A one-shot transaction. Its conditions test the state before its changes.
 
     `receipt` is a new key in which the transaction records its outcome. With one, the client repeats a call whose
-    response is lost. Never use one receipt for two different transactions, and delete old receipts yourself.
+    response is lost. Never use one receipt for two different transactions. It stays until you delete it, or for
+    `receipt_ttl`, which must outlast all repeats.
     """
 
-    def __init__(self, *, receipt: Key | None = None) -> None:
+    def __init__(self, *, receipt: Key | None = None, receipt_ttl: Ttl | None = None) -> None:
         self._request = pb.ApplyRequest(receipt=b"" if receipt is None else to_bytes(receipt))
+        if receipt_ttl is not None:
+            if receipt is None:
+                raise InvalidRequest("receipt_ttl needs a receipt")
+            self._request.receipt_ttl_ms = ttl_ms(receipt_ttl)
 
     def __copy__(self) -> Self:
         # Otherwise a change of the copy would also be one of the original.
@@ -32,27 +38,12 @@ class OneShot(Changes):
     def _change(self, change: pb.Change) -> None:
         self._request.changes.append(change)
 
-    def expect(self, key: Key, value: Value | None) -> Self:
-        """Require that a key has this value, or is absent if that is None."""
-        if value is None:
-            self._request.conditions.add(key=to_bytes(key), absent=True)
-        else:
-            self._request.conditions.add(key=to_bytes(key), equals=value_bytes(value))
-        return self
+    def _expect(self, condition: pb.Condition) -> None:
+        self._request.conditions.append(condition)
 
-    def expect_version(self, key: Key, version: int) -> Self:
-        """Require the version that a `KeyState` has reported."""
-        self._request.conditions.add(key=to_bytes(key), version=version)
-        return self
-
-    def expect_at_least(self, key: Key, bound: int) -> Self:
-        """Require an integer of at least `bound`. An absent key counts as 0."""
-        self._request.conditions.add(key=to_bytes(key), at_least=operand(bound))
-        return self
-
-    def expect_at_most(self, key: Key, bound: int) -> Self:
-        """Require an integer of at most `bound`. An absent key counts as 0."""
-        self._request.conditions.add(key=to_bytes(key), at_most=operand(bound))
+    def append(self, log: Log, value: Value, *, ttl: Ttl | None = None) -> Self:
+        """Add an entry to a log. `Applied.numbers` has its number."""
+        self._change(append_to(log, value, ttl))
         return self
 
     def get(self, key: Key) -> Self:
@@ -62,28 +53,19 @@ class OneShot(Changes):
 
 
 @dataclass(frozen=True)
-class KeyState:
-    """`version` is the commit timestamp of the value. An absent key has the value None and the version 0."""
-
-    key: bytes
-    value: bytes | None
-    version: int
-
-    def __int__(self) -> int:
-        return integer(self.key, self.value)
-
-
-@dataclass(frozen=True)
 class Applied:
     """`keys` has the state after the transaction of each key of a `get`, `add`, `min` or `max`.
 
     `repeated` means that an earlier call with the same receipt has made the changes. The client then reads `keys` at
     `commit_ts`. If it cannot, they are empty, and indexing raises an `Error` with the code CW-CLIENT-RESULT-LOST.
+
+    `numbers` has the number of each `append`. A repeat has them for the cluster's `gc_life_time`.
     """
 
     commit_ts: int
     repeated: bool
     keys: Mapping[bytes, KeyState]
+    numbers: tuple[int, ...] = ()
 
     def __getitem__(self, key: Key) -> KeyState:
         if self.repeated and not self.keys:
@@ -98,22 +80,6 @@ class _ResultLost(Error, KeyError):
     code = "CW-CLIENT-RESULT-LOST"
 
 
-class ConditionFailed(Error):
-    """A condition does not hold. `index` is its place among the conditions, and `found` the state of its key.
-
-    `repeated` means that this is the outcome of an earlier call with the same receipt. `found` is then None.
-    """
-
-    index: int
-    key: bytes
-    found: KeyState | None
-    repeated: bool
-
-
-def _state(state: pb.KeyState) -> KeyState:
-    return KeyState(state.key, state.value if state.HasField("value") else None, state.version)
-
-
 def request_of(one_shot: OneShot, keyspace: str) -> pb.ApplyRequest:
     request = pb.ApplyRequest(keyspace=keyspace)
     request.MergeFrom(one_shot._request)
@@ -124,25 +90,20 @@ async def apply(caller: Caller, request: pb.ApplyRequest, deadline: Deadline) ->
     effect = Effect.ONCE if request.receipt else Effect.EACH_TIME if request.changes else Effect.NONE
     response = pb.ApplyResponse.FromString(await caller.call("Apply", request, effect, deadline))
     if response.HasField("unmet"):
-        unmet = response.unmet
-        error = ConditionFailed(f"condition {unmet.condition} does not hold for key {quoted(unmet.found.key)}")
-        error.index = unmet.condition
-        error.key = unmet.found.key
-        error.repeated = response.repeated
-        error.found = None if response.repeated else _state(unmet.found)
-        raise error
+        raise condition_failed(response.unmet, repeated=response.repeated)
     if not response.HasField("applied"):
         raise unknown(violation("has no outcome"))
     commit_ts = response.applied.commit_ts
     states = list(response.applied.keys)
     if response.repeated:
         states = await _read_results(Reader(caller, lambda: deadline, commit_ts), request)
-    return Applied(commit_ts, response.repeated, {state.key: _state(state) for state in states})
+    keys = {state.key: state_of(state) for state in states}
+    return Applied(commit_ts, response.repeated, keys, tuple(response.applied.numbers))
 
 
 async def _read_results(reader: Reader, request: pb.ApplyRequest) -> list[pb.KeyState]:
     """Return the states that the first call has reported, which a receipt does not keep."""
-    computed = (change.key for change in request.changes if change.WhichOneof("action") in ("add", "min", "max"))
+    computed = (change.key for change in request.changes if action_of(change)[0] in ("add", "min", "max"))
     try:
         return await reader.states(sorted({*request.gets, *computed}))
     except Error:

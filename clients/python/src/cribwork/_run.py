@@ -11,6 +11,7 @@ from ._inputs import Inputs
 from ._snapshot import Reads
 from ._timing import Backoff, Deadline
 from ._transaction import AsyncTransaction, Turn
+from ._wait import Waiting, is_only_waiting, wait_for_change
 from .errors import Error, InvalidRequest, TooOld
 
 T = TypeVar("T")
@@ -19,7 +20,7 @@ CONFLICT_PAUSE_SECONDS = (0.002, 0.1)
 # How many objects are searched for the transaction, if the function returns an iterator.
 RESULT_OBJECTS_MAX = 200
 
-_READ_METHODS = frozenset(name for name in vars(Reads) if not name.startswith("_"))
+_READ_METHODS = frozenset(name for name in vars(Reads) if not name.startswith("_")) | {"delete_span", "snapshot"}
 
 
 class WatchedTransaction(AsyncTransaction):
@@ -32,8 +33,14 @@ class WatchedTransaction(AsyncTransaction):
             self._tries_to_read = True
         return object.__getattribute__(self, name)
 
-    async def _outcome(self, result: Any) -> Any:
+    async def _outcome(self, call: Callable[[], Any]) -> Any:
         """Return the result of a function that may be asynchronous."""
+        try:
+            result = call()
+        except Waiting:
+            if not self._tries_to_read:
+                raise
+            result = None
         if inspect.isawaitable(result):
             return await result
         if self._tries_to_read:
@@ -45,13 +52,15 @@ Run = TypeVar("Run", bound=AsyncTransaction)
 
 
 async def run(
-    caller: Caller, kind: type[Run], function: Callable[[Run], Awaitable[T]], inputs: Inputs, deadline: Deadline
+    caller: Caller, kind: type[Run], function: Callable[[Run], Awaitable[T]], inputs: Inputs, timeout: float | None
 ) -> T:
-    pauses = Backoff(*CONFLICT_PAUSE_SECONDS)
-    turn = Turn()
+    """A timeout covers everything. Without one, the client's timeout covers the runs between two waits."""
+    deadline = Deadline(caller.timeout(timeout))
+    pauses, turn = Backoff(*CONFLICT_PAUSE_SECONDS), Turn()
+    wakeups = 0
     while True:
         transaction = kind(caller, deadline)
-        obstacle: Error | None
+        obstacle: Error | None = None
         try:
             try:
                 result = await function(transaction)
@@ -62,17 +71,30 @@ async def run(
             if not transaction._reader.is_too_old:
                 raise
             obstacle = error
+        except (Waiting, BaseExceptionGroup) as error:
+            if not (transaction._is_waiting and is_only_waiting(error)):
+                raise
         else:
-            _check_finished(result, transaction)
-            if (obstacle := await transaction._commit(turn)) is None:
-                return result
+            if not transaction._is_waiting:
+                _check_finished(result, transaction)
+                if (obstacle := await transaction._commit(turn)) is None:
+                    return result
         if name := inputs.advanced():
+            reason = obstacle.message if obstacle else "it waits"
             raise InvalidRequest(
-                f"the function must run again ({obstacle.message}), but it has taken items from the iterator {name}",
+                f"the function must run again ({reason}), but it has taken items from the iterator {name}",
                 hint="collect the items in a list before you call run",
             ) from obstacle
         deadline.obstacle = obstacle
-        if isinstance(obstacle, TooOld) or not turn.is_reserved():
+        if obstacle is None:
+            request = await transaction._wait_request(wakeups)
+            await wait_for_change(caller, request, None if timeout is None else deadline)
+            wakeups += 1
+            # Time spent waiting earns no priority.
+            pauses, turn = Backoff(*CONFLICT_PAUSE_SECONDS), Turn()
+            if timeout is None:
+                deadline = Deadline(caller.timeout(None))
+        elif isinstance(obstacle, TooOld) or not turn.is_reserved():
             await caller.pause(pauses.take(), deadline)
         if not deadline.left():
             raise deadline.exceeded(obstacle)

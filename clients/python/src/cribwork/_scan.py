@@ -4,23 +4,84 @@ It is no generator. An exception or the end of an event loop would finish one, a
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple, Self, TypeAlias
+from typing import Any, NamedTuple, Self, TypeAlias
 
 from . import coordinator_pb2 as pb
 from ._failure import violation
 from ._page import Page
+from ._quoting import quoted
 from ._reader import Reader
+from ._timing import unix_time
+from .keys import Element, Key, Span, bounds, pack, to_bytes, unpack
 
 # A page never has so many rows, so a larger limit need not be sent.
 PAGE_ROWS_MAX = 1 << 30
 
-Entry: TypeAlias = tuple[bytes, bytes | None]
-"""A key with its stored value. That is None if only the transaction's changes have the key."""
+Entry: TypeAlias = tuple[bytes, bytes | None, int]
+"""A key with its stored value and deadline. The value is None if only the transaction's changes have the key."""
 
 
-class Row(NamedTuple):
+class _Pair(NamedTuple):
     key: bytes
     value: bytes
+
+
+class Row(_Pair):
+    """A pair of a key and its value."""
+
+    deadline: float | None = None
+    """The Unix time at which the stored value expires. A transaction's own `ttl` has none before the commit."""
+
+
+def row_of(key: bytes, value: bytes, deadline_ms: int) -> Row:
+    row = Row(key, value)
+    if deadline_ms:
+        row.deadline = unix_time(deadline_ms)
+    return row
+
+
+class Item(NamedTuple):
+    """The result of `first`. `id` is what `after` takes to continue behind it.
+
+    If the prefix is a tuple, that is the key's next element, such as the number of a log's entry. It is a tuple if
+    several elements follow, or one that is bytes, None or a tuple. With any other prefix, it is the whole key.
+    """
+
+    id: Any
+    value: bytes
+
+
+def item_of(keys: Key | Span, row: Row) -> Item:
+    if not isinstance(keys, tuple):
+        return Item(row.key, row.value)
+    try:
+        rest = unpack(row.key)[len(keys) :]
+    except ValueError:
+        # The counter of a log is no tuple.
+        return Item(row.key, row.value)
+    is_bare = len(rest) == 1 and not isinstance(rest[0], bytes | tuple | None)
+    return Item(rest[0] if is_bare else rest, row.value)
+
+
+def bounds_after(keys: Key | Span, after: Element, reverse: bool) -> tuple[bytes, bytes]:
+    """Return the part of a prefix or a span that a scan reaches after a key."""
+    start, end = bounds(keys)
+    key = b"" if after is None else _key_after(keys, after)
+    if not key:
+        return start, end
+    return (start, min(end or key, key)) if reverse else (max(start, key + b"\x00"), end)
+
+
+def _key_after(keys: Key | Span, after: Element) -> bytes:
+    if not isinstance(keys, tuple):
+        if not isinstance(after, bytes | str | tuple):
+            raise TypeError(f'after={after!r} needs a tuple as the prefix, such as ("orders",)')
+        return to_bytes(after)
+    if not isinstance(after, bytes):
+        return pack(keys + (after if isinstance(after, tuple) else (after,)))
+    if after and not after.startswith(pack(keys)):
+        raise ValueError(f"the key {quoted(after)} lacks the prefix of the scan; write an element as after=(element,)")
+    return after
 
 
 class Scan(NamedTuple):
@@ -81,8 +142,8 @@ class Rows:
         return self._page.take(self._row)
 
     def _row(self, entry: Entry) -> Row:
-        key, value = entry
-        return Row(key, value or b"")
+        key, value, deadline_ms = entry
+        return row_of(key, value or b"", deadline_ms)
 
     async def _following(self, scan: Scan) -> RowPage:
         entries, rest = await self._fetch(scan)
@@ -104,4 +165,4 @@ class Rows:
             raise violation("has the wrong number of pages")
         page = pages[0]
         rest = scan._replace(start=page.rest.start, end=page.rest.end) if page.HasField("rest") else None
-        return [(row.key, row.value) for row in page.rows], rest
+        return [(row.key, row.value, row.deadline_ms) for row in page.rows], rest

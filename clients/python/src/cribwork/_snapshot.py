@@ -5,18 +5,33 @@ from collections.abc import AsyncIterator, Iterable
 
 from ._changes import integer
 from ._reader import Reader
-from ._scan import Row, Rows, Scan
-from .keys import Key, Span, bounds, to_bytes
+from ._scan import Item, Row, Rows, Scan, bounds_after, item_of
+from ._state import KeyState, state_of
+from ._timing import LOGICAL_BITS
+from .keys import Element, Key, Span, to_bytes
 
 
 class Reads(ABC):
     """The methods that snapshots and transactions share."""
+
+    _reader: Reader
 
     @abstractmethod
     async def _values(self, keys: list[bytes]) -> list[bytes | None]: ...
 
     @abstractmethod
     def _rows(self, scan: Scan) -> Rows: ...
+
+    async def _state(self, key: bytes) -> KeyState:
+        return state_of((await self._reader.states([key]))[0])
+
+    async def timestamp(self) -> int:
+        """Return the timestamp of the reads. If no read has chosen it yet, fetch one."""
+        return await self._reader.timestamp()
+
+    async def now(self) -> float:
+        """Return that timestamp as a Unix time, in seconds. It is on the cluster's clock, as deadlines are."""
+        return (await self.timestamp() >> LOGICAL_BITS) / 1000
 
     async def get(self, key: Key) -> bytes | None:
         """Return the value of a key, or None if it is absent."""
@@ -32,20 +47,46 @@ class Reads(ABC):
             raise TypeError("expected a list of keys, not one key")
         return await self._values([to_bytes(key) for key in keys])
 
+    async def get_state(self, key: Key) -> KeyState:
+        """Return the stored value of a key with its version and deadline. It ignores a transaction's own changes."""
+        return await self._state(to_bytes(key))
+
     def scan(
-        self, keys: Key | Span = b"", *, limit: int | None = None, reverse: bool = False, keys_only: bool = False
+        self,
+        keys: Key | Span = b"",
+        *,
+        after: Element = None,
+        limit: int | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
     ) -> AsyncIterator[Row]:
         """Iterate over the rows with a prefix, or in a span, in key order. They are fetched a page at a time.
+
+        The scan starts behind `after`, in its own direction. That is the `key` of a row. If the prefix is a tuple, it
+        may also be the element that follows the prefix, or a tuple of those that follow.
 
         `limit` also keeps the node from reading further. `keys_only` leaves the values empty. After an exception, the
         iterator continues with the row that it has not delivered.
         """
-        return self._scan(keys, limit, reverse, keys_only)
+        return self._scan(keys, after, limit, reverse, keys_only)
 
-    def _scan(self, keys: Key | Span, limit: int | None, reverse: bool, keys_only: bool) -> Rows:
+    async def first(self, keys: Key | Span = b"", *, after: Element = None, reverse: bool = False) -> Item | None:
+        """Return the first row of this scan as an `Item`, or None if there is none."""
+        rows = self._scan(keys, after, 1, reverse, False)
+        return item_of(keys, rows.take()) if await rows.fill() else None
+
+    async def count(self, keys: Key | Span = b"", *, after: Element = None, limit: int | None = None) -> int:
+        """Return the number of rows of this scan. It fetches their keys, so use `limit` if there may be many."""
+        rows, count = self._scan(keys, after, limit, False, True), 0
+        while await rows.fill():
+            rows.take()
+            count += 1
+        return count
+
+    def _scan(self, keys: Key | Span, after: Element, limit: int | None, reverse: bool, keys_only: bool) -> Rows:
         if limit is not None and limit < 0:
             raise ValueError(f"the limit is negative: {limit}")
-        return self._rows(Scan(*bounds(keys), limit, reverse, keys_only))
+        return self._rows(Scan(*bounds_after(keys, after, reverse), limit, reverse, keys_only))
 
 
 class AsyncSnapshot(Reads):
@@ -53,10 +94,6 @@ class AsyncSnapshot(Reads):
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
-
-    async def timestamp(self) -> int:
-        """Return the timestamp of the snapshot. If no read has chosen it yet, fetch one."""
-        return await self._reader.timestamp()
 
     async def _values(self, keys: list[bytes]) -> list[bytes | None]:
         return await self._reader.values(keys)

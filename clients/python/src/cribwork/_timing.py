@@ -5,6 +5,9 @@ import time
 
 from .errors import DeadlineExceeded, Error
 
+# A timestamp is a Unix time in milliseconds, followed by a counter of so many bits.
+LOGICAL_BITS = 18
+
 
 class Deadline:
     """The one clock of a call, or of a transaction with all its runs."""
@@ -39,6 +42,11 @@ class Backoff:
         pause = random.uniform(self._next / 2, self._next)
         self._next = min(2 * self._next, self._longest)
         return pause
+
+
+def unix_time(deadline_ms: int) -> float | None:
+    """Convert the deadline in a response, where 0 means none."""
+    return deadline_ms / 1000 if deadline_ms else None
 
 
 def checked_timeout(seconds: float) -> float:

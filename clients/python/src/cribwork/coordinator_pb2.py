@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1a\x63ribwork/coordinator.proto\x12\x14\x63ribwork.coordinator\"i\n\x0bReadRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0f\n\x07read_ts\x18\x02 \x01(\x04\x12\x0c\n\x04keys\x18\x03 \x03(\x0c\x12)\n\x05scans\x18\x04 \x03(\x0b\x32\x1a.cribwork.coordinator.Scan\"\"\n\x04Span\x12\r\n\x05start\x18\x01 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x02 \x01(\x0c\"c\n\x04Scan\x12(\n\x04span\x18\x01 \x01(\x0b\x32\x1a.cribwork.coordinator.Span\x12\r\n\x05limit\x18\x02 \x01(\r\x12\x0f\n\x07reverse\x18\x03 \x01(\x08\x12\x11\n\tkeys_only\x18\x04 \x01(\x08\"\x91\x01\n\x0cReadResponse\x12\x0f\n\x07read_ts\x18\x01 \x01(\x04\x12,\n\x04keys\x18\x02 \x03(\x0b\x32\x1e.cribwork.coordinator.KeyState\x12)\n\x05pages\x18\x03 \x03(\x0b\x32\x1a.cribwork.coordinator.Page\x12\x17\n\x0fkeyspace_prefix\x18\x04 \x01(\x0c\"Y\n\x04Page\x12\'\n\x04rows\x18\x01 \x03(\x0b\x32\x19.cribwork.coordinator.Row\x12(\n\x04rest\x18\x02 \x01(\x0b\x32\x1a.cribwork.coordinator.Span\"!\n\x03Row\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"\xde\x01\n\rCommitRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0f\n\x07read_ts\x18\x02 \x01(\x04\x12\n\n\x02id\x18\x03 \x01(\x0c\x12\x11\n\tread_keys\x18\x04 \x03(\x0c\x12.\n\nread_spans\x18\x05 \x03(\x0b\x32\x1a.cribwork.coordinator.Span\x12-\n\x07\x63hanges\x18\x06 \x03(\x0b\x32\x1c.cribwork.coordinator.Change\x12,\n\x06ticket\x18\x07 \x01(\x0b\x32\x1c.cribwork.coordinator.Ticket\"\x85\x01\n\x0e\x43ommitResponse\x12\x34\n\tcommitted\x18\x01 \x01(\x0b\x32\x1f.cribwork.coordinator.CommittedH\x00\x12\x32\n\x08\x63onflict\x18\x02 \x01(\x0b\x32\x1e.cribwork.coordinator.ConflictH\x00\x42\t\n\x07outcome\"0\n\tCommitted\x12\x11\n\tcommit_ts\x18\x01 \x01(\x04\x12\x10\n\x08repeated\x18\x02 \x01(\x08\"E\n\x08\x43onflict\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12,\n\x06ticket\x18\x02 \x01(\x0b\x32\x1c.cribwork.coordinator.Ticket\"4\n\x06Ticket\x12\x15\n\rfirst_read_ts\x18\x01 \x01(\x04\x12\x13\n\x0bis_reserved\x18\x02 \x01(\x08\"\xa3\x01\n\x0c\x41pplyRequest\x12\x33\n\nconditions\x18\x01 \x03(\x0b\x32\x1f.cribwork.coordinator.Condition\x12-\n\x07\x63hanges\x18\x02 \x03(\x0b\x32\x1c.cribwork.coordinator.Change\x12\x0c\n\x04gets\x18\x03 \x03(\x0c\x12\x0f\n\x07receipt\x18\x04 \x01(\x0c\x12\x10\n\x08keyspace\x18\x05 \x01(\t\"~\n\tCondition\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x10\n\x06\x65quals\x18\x02 \x01(\x0cH\x00\x12\x10\n\x06\x61\x62sent\x18\x03 \x01(\x08H\x00\x12\x11\n\x07version\x18\x04 \x01(\x04H\x00\x12\x12\n\x08\x61t_least\x18\x05 \x01(\x03H\x00\x12\x11\n\x07\x61t_most\x18\x06 \x01(\x03H\x00\x42\x06\n\x04test\"m\n\x06\x43hange\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x03put\x18\x02 \x01(\x0cH\x00\x12\x10\n\x06\x64\x65lete\x18\x03 \x01(\x08H\x00\x12\r\n\x03\x61\x64\x64\x18\x04 \x01(\x03H\x00\x12\r\n\x03min\x18\x05 \x01(\x03H\x00\x12\r\n\x03max\x18\x06 \x01(\x03H\x00\x42\x08\n\x06\x61\x63tion\"\x8c\x01\n\rApplyResponse\x12\x30\n\x07\x61pplied\x18\x01 \x01(\x0b\x32\x1d.cribwork.coordinator.AppliedH\x00\x12,\n\x05unmet\x18\x02 \x01(\x0b\x32\x1b.cribwork.coordinator.UnmetH\x00\x12\x10\n\x08repeated\x18\x03 \x01(\x08\x42\t\n\x07outcome\"J\n\x07\x41pplied\x12\x11\n\tcommit_ts\x18\x01 \x01(\x04\x12,\n\x04keys\x18\x02 \x03(\x0b\x32\x1e.cribwork.coordinator.KeyState\"I\n\x05Unmet\x12\x11\n\tcondition\x18\x01 \x01(\r\x12-\n\x05\x66ound\x18\x02 \x01(\x0b\x32\x1e.cribwork.coordinator.KeyState\"F\n\x08KeyState\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x12\n\x05value\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\x0f\n\x07version\x18\x03 \x01(\x04\x42\x08\n\x06_value2\x83\x02\n\x0b\x43oordinator\x12M\n\x04Read\x12!.cribwork.coordinator.ReadRequest\x1a\".cribwork.coordinator.ReadResponse\x12S\n\x06\x43ommit\x12#.cribwork.coordinator.CommitRequest\x1a$.cribwork.coordinator.CommitResponse\x12P\n\x05\x41pply\x12\".cribwork.coordinator.ApplyRequest\x1a#.cribwork.coordinator.ApplyResponseB>Z<cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpbb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1a\x63ribwork/coordinator.proto\x12\x14\x63ribwork.coordinator\"i\n\x0bReadRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0f\n\x07read_ts\x18\x02 \x01(\x04\x12\x0c\n\x04keys\x18\x03 \x03(\x0c\x12)\n\x05scans\x18\x04 \x03(\x0b\x32\x1a.cribwork.coordinator.Scan\"\"\n\x04Span\x12\r\n\x05start\x18\x01 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x02 \x01(\x0c\"c\n\x04Scan\x12(\n\x04span\x18\x01 \x01(\x0b\x32\x1a.cribwork.coordinator.Span\x12\r\n\x05limit\x18\x02 \x01(\r\x12\x0f\n\x07reverse\x18\x03 \x01(\x08\x12\x11\n\tkeys_only\x18\x04 \x01(\x08\"\x91\x01\n\x0cReadResponse\x12\x0f\n\x07read_ts\x18\x01 \x01(\x04\x12,\n\x04keys\x18\x02 \x03(\x0b\x32\x1e.cribwork.coordinator.KeyState\x12)\n\x05pages\x18\x03 \x03(\x0b\x32\x1a.cribwork.coordinator.Page\x12\x17\n\x0fkeyspace_prefix\x18\x04 \x01(\x0c\"Y\n\x04Page\x12\'\n\x04rows\x18\x01 \x03(\x0b\x32\x19.cribwork.coordinator.Row\x12(\n\x04rest\x18\x02 \x01(\x0b\x32\x1a.cribwork.coordinator.Span\"6\n\x03Row\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x03 \x01(\x04\"\xde\x01\n\rCommitRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0f\n\x07read_ts\x18\x02 \x01(\x04\x12\n\n\x02id\x18\x03 \x01(\x0c\x12\x11\n\tread_keys\x18\x04 \x03(\x0c\x12.\n\nread_spans\x18\x05 \x03(\x0b\x32\x1a.cribwork.coordinator.Span\x12-\n\x07\x63hanges\x18\x06 \x03(\x0b\x32\x1c.cribwork.coordinator.Change\x12,\n\x06ticket\x18\x07 \x01(\x0b\x32\x1c.cribwork.coordinator.Ticket\"\xb3\x01\n\x0e\x43ommitResponse\x12\x34\n\tcommitted\x18\x01 \x01(\x0b\x32\x1f.cribwork.coordinator.CommittedH\x00\x12\x32\n\x08\x63onflict\x18\x02 \x01(\x0b\x32\x1e.cribwork.coordinator.ConflictH\x00\x12,\n\x05unmet\x18\x03 \x01(\x0b\x32\x1b.cribwork.coordinator.UnmetH\x00\x42\t\n\x07outcome\"A\n\tCommitted\x12\x11\n\tcommit_ts\x18\x01 \x01(\x04\x12\x10\n\x08repeated\x18\x02 \x01(\x08\x12\x0f\n\x07numbers\x18\x03 \x03(\x04\"E\n\x08\x43onflict\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12,\n\x06ticket\x18\x02 \x01(\x0b\x32\x1c.cribwork.coordinator.Ticket\"4\n\x06Ticket\x12\x15\n\rfirst_read_ts\x18\x01 \x01(\x04\x12\x13\n\x0bis_reserved\x18\x02 \x01(\x08\"\x9c\x01\n\x0bWaitRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\x0f\n\x07read_ts\x18\x02 \x01(\x04\x12\x11\n\tread_keys\x18\x03 \x03(\x0c\x12.\n\nread_spans\x18\x04 \x03(\x0b\x32\x1a.cribwork.coordinator.Span\x12\x12\n\ntimeout_ms\x18\x05 \x01(\r\x12\x13\n\x0b\x66utile_runs\x18\x06 \x01(\r\"0\n\x0cWaitResponse\x12\x0f\n\x07\x63hanged\x18\x01 \x01(\x08\x12\x0f\n\x07read_ts\x18\x02 \x01(\x04\"\xbb\x01\n\x0c\x41pplyRequest\x12\x33\n\nconditions\x18\x01 \x03(\x0b\x32\x1f.cribwork.coordinator.Condition\x12-\n\x07\x63hanges\x18\x02 \x03(\x0b\x32\x1c.cribwork.coordinator.Change\x12\x0c\n\x04gets\x18\x03 \x03(\x0c\x12\x0f\n\x07receipt\x18\x04 \x01(\x0c\x12\x10\n\x08keyspace\x18\x05 \x01(\t\x12\x16\n\x0ereceipt_ttl_ms\x18\x06 \x01(\x04\"~\n\tCondition\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x10\n\x06\x65quals\x18\x02 \x01(\x0cH\x00\x12\x10\n\x06\x61\x62sent\x18\x03 \x01(\x08H\x00\x12\x11\n\x07version\x18\x04 \x01(\x04H\x00\x12\x12\n\x08\x61t_least\x18\x05 \x01(\x03H\x00\x12\x11\n\x07\x61t_most\x18\x06 \x01(\x03H\x00\x42\x06\n\x04test\"\xe6\x01\n\x06\x43hange\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x03put\x18\x02 \x01(\x0cH\x00\x12\x10\n\x06\x64\x65lete\x18\x03 \x01(\x08H\x00\x12\r\n\x03\x61\x64\x64\x18\x04 \x01(\x03H\x00\x12\r\n\x03min\x18\x05 \x01(\x03H\x00\x12\r\n\x03max\x18\x06 \x01(\x03H\x00\x12\x10\n\x06\x61ppend\x18\x07 \x01(\x0cH\x00\x12\x32\n\x08\x65xpiring\x18\x08 \x01(\x0b\x32\x1e.cribwork.coordinator.ExpiringH\x00\x12\x31\n\x06\x65xpect\x18\t \x01(\x0b\x32\x1f.cribwork.coordinator.ConditionH\x00\x42\x08\n\x06\x61\x63tion\"r\n\x08\x45xpiring\x12\x0e\n\x06ttl_ms\x18\x01 \x01(\x04\x12\r\n\x03put\x18\x02 \x01(\x0cH\x00\x12\r\n\x03\x61\x64\x64\x18\x04 \x01(\x03H\x00\x12\r\n\x03min\x18\x05 \x01(\x03H\x00\x12\r\n\x03max\x18\x06 \x01(\x03H\x00\x12\x10\n\x06\x61ppend\x18\x07 \x01(\x0cH\x00\x42\x08\n\x06\x61\x63tion\"\x8c\x01\n\rApplyResponse\x12\x30\n\x07\x61pplied\x18\x01 \x01(\x0b\x32\x1d.cribwork.coordinator.AppliedH\x00\x12,\n\x05unmet\x18\x02 \x01(\x0b\x32\x1b.cribwork.coordinator.UnmetH\x00\x12\x10\n\x08repeated\x18\x03 \x01(\x08\x42\t\n\x07outcome\"[\n\x07\x41pplied\x12\x11\n\tcommit_ts\x18\x01 \x01(\x04\x12,\n\x04keys\x18\x02 \x03(\x0b\x32\x1e.cribwork.coordinator.KeyState\x12\x0f\n\x07numbers\x18\x03 \x03(\x04\"I\n\x05Unmet\x12\x11\n\tcondition\x18\x01 \x01(\r\x12-\n\x05\x66ound\x18\x02 \x01(\x0b\x32\x1e.cribwork.coordinator.KeyState\"[\n\x08KeyState\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x12\n\x05value\x18\x02 \x01(\x0cH\x00\x88\x01\x01\x12\x0f\n\x07version\x18\x03 \x01(\x04\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x04 \x01(\x04\x42\x08\n\x06_value2\xd2\x02\n\x0b\x43oordinator\x12M\n\x04Read\x12!.cribwork.coordinator.ReadRequest\x1a\".cribwork.coordinator.ReadResponse\x12S\n\x06\x43ommit\x12#.cribwork.coordinator.CommitRequest\x1a$.cribwork.coordinator.CommitResponse\x12P\n\x05\x41pply\x12\".cribwork.coordinator.ApplyRequest\x1a#.cribwork.coordinator.ApplyResponse\x12M\n\x04Wait\x12!.cribwork.coordinator.WaitRequest\x1a\".cribwork.coordinator.WaitResponseB>Z<cribwork.invalid/cribwork.git/clients/go/proto/coordinatorpbb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,31 +34,37 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_PAGE']._serialized_start=444
   _globals['_PAGE']._serialized_end=533
   _globals['_ROW']._serialized_start=535
-  _globals['_ROW']._serialized_end=568
-  _globals['_COMMITREQUEST']._serialized_start=571
-  _globals['_COMMITREQUEST']._serialized_end=793
-  _globals['_COMMITRESPONSE']._serialized_start=796
-  _globals['_COMMITRESPONSE']._serialized_end=929
-  _globals['_COMMITTED']._serialized_start=931
-  _globals['_COMMITTED']._serialized_end=979
-  _globals['_CONFLICT']._serialized_start=981
-  _globals['_CONFLICT']._serialized_end=1050
-  _globals['_TICKET']._serialized_start=1052
-  _globals['_TICKET']._serialized_end=1104
-  _globals['_APPLYREQUEST']._serialized_start=1107
-  _globals['_APPLYREQUEST']._serialized_end=1270
-  _globals['_CONDITION']._serialized_start=1272
-  _globals['_CONDITION']._serialized_end=1398
-  _globals['_CHANGE']._serialized_start=1400
-  _globals['_CHANGE']._serialized_end=1509
-  _globals['_APPLYRESPONSE']._serialized_start=1512
-  _globals['_APPLYRESPONSE']._serialized_end=1652
-  _globals['_APPLIED']._serialized_start=1654
-  _globals['_APPLIED']._serialized_end=1728
-  _globals['_UNMET']._serialized_start=1730
-  _globals['_UNMET']._serialized_end=1803
-  _globals['_KEYSTATE']._serialized_start=1805
-  _globals['_KEYSTATE']._serialized_end=1875
-  _globals['_COORDINATOR']._serialized_start=1878
-  _globals['_COORDINATOR']._serialized_end=2137
+  _globals['_ROW']._serialized_end=589
+  _globals['_COMMITREQUEST']._serialized_start=592
+  _globals['_COMMITREQUEST']._serialized_end=814
+  _globals['_COMMITRESPONSE']._serialized_start=817
+  _globals['_COMMITRESPONSE']._serialized_end=996
+  _globals['_COMMITTED']._serialized_start=998
+  _globals['_COMMITTED']._serialized_end=1063
+  _globals['_CONFLICT']._serialized_start=1065
+  _globals['_CONFLICT']._serialized_end=1134
+  _globals['_TICKET']._serialized_start=1136
+  _globals['_TICKET']._serialized_end=1188
+  _globals['_WAITREQUEST']._serialized_start=1191
+  _globals['_WAITREQUEST']._serialized_end=1347
+  _globals['_WAITRESPONSE']._serialized_start=1349
+  _globals['_WAITRESPONSE']._serialized_end=1397
+  _globals['_APPLYREQUEST']._serialized_start=1400
+  _globals['_APPLYREQUEST']._serialized_end=1587
+  _globals['_CONDITION']._serialized_start=1589
+  _globals['_CONDITION']._serialized_end=1715
+  _globals['_CHANGE']._serialized_start=1718
+  _globals['_CHANGE']._serialized_end=1948
+  _globals['_EXPIRING']._serialized_start=1950
+  _globals['_EXPIRING']._serialized_end=2064
+  _globals['_APPLYRESPONSE']._serialized_start=2067
+  _globals['_APPLYRESPONSE']._serialized_end=2207
+  _globals['_APPLIED']._serialized_start=2209
+  _globals['_APPLIED']._serialized_end=2300
+  _globals['_UNMET']._serialized_start=2302
+  _globals['_UNMET']._serialized_end=2375
+  _globals['_KEYSTATE']._serialized_start=2377
+  _globals['_KEYSTATE']._serialized_end=2468
+  _globals['_COORDINATOR']._serialized_start=2471
+  _globals['_COORDINATOR']._serialized_end=2809
 # @@protoc_insertion_point(module_scope)

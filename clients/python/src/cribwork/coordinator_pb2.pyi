@@ -59,12 +59,14 @@ class Page(_message.Message):
     def __init__(self, rows: _Optional[_Iterable[_Union[Row, _Mapping]]] = ..., rest: _Optional[_Union[Span, _Mapping]] = ...) -> None: ...
 
 class Row(_message.Message):
-    __slots__ = ("key", "value")
+    __slots__ = ("key", "value", "deadline_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
+    deadline_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., deadline_ms: _Optional[int] = ...) -> None: ...
 
 class CommitRequest(_message.Message):
     __slots__ = ("keyspace", "read_ts", "id", "read_keys", "read_spans", "changes", "ticket")
@@ -85,20 +87,24 @@ class CommitRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., read_ts: _Optional[int] = ..., id: _Optional[bytes] = ..., read_keys: _Optional[_Iterable[bytes]] = ..., read_spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., ticket: _Optional[_Union[Ticket, _Mapping]] = ...) -> None: ...
 
 class CommitResponse(_message.Message):
-    __slots__ = ("committed", "conflict")
+    __slots__ = ("committed", "conflict", "unmet")
     COMMITTED_FIELD_NUMBER: _ClassVar[int]
     CONFLICT_FIELD_NUMBER: _ClassVar[int]
+    UNMET_FIELD_NUMBER: _ClassVar[int]
     committed: Committed
     conflict: Conflict
-    def __init__(self, committed: _Optional[_Union[Committed, _Mapping]] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ...) -> None: ...
+    unmet: Unmet
+    def __init__(self, committed: _Optional[_Union[Committed, _Mapping]] = ..., conflict: _Optional[_Union[Conflict, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ...) -> None: ...
 
 class Committed(_message.Message):
-    __slots__ = ("commit_ts", "repeated")
+    __slots__ = ("commit_ts", "repeated", "numbers")
     COMMIT_TS_FIELD_NUMBER: _ClassVar[int]
     REPEATED_FIELD_NUMBER: _ClassVar[int]
+    NUMBERS_FIELD_NUMBER: _ClassVar[int]
     commit_ts: int
     repeated: bool
-    def __init__(self, commit_ts: _Optional[int] = ..., repeated: _Optional[bool] = ...) -> None: ...
+    numbers: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, commit_ts: _Optional[int] = ..., repeated: _Optional[bool] = ..., numbers: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Conflict(_message.Message):
     __slots__ = ("key", "ticket")
@@ -116,19 +122,45 @@ class Ticket(_message.Message):
     is_reserved: bool
     def __init__(self, first_read_ts: _Optional[int] = ..., is_reserved: _Optional[bool] = ...) -> None: ...
 
+class WaitRequest(_message.Message):
+    __slots__ = ("keyspace", "read_ts", "read_keys", "read_spans", "timeout_ms", "futile_runs")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    READ_TS_FIELD_NUMBER: _ClassVar[int]
+    READ_KEYS_FIELD_NUMBER: _ClassVar[int]
+    READ_SPANS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    FUTILE_RUNS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    read_ts: int
+    read_keys: _containers.RepeatedScalarFieldContainer[bytes]
+    read_spans: _containers.RepeatedCompositeFieldContainer[Span]
+    timeout_ms: int
+    futile_runs: int
+    def __init__(self, keyspace: _Optional[str] = ..., read_ts: _Optional[int] = ..., read_keys: _Optional[_Iterable[bytes]] = ..., read_spans: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., timeout_ms: _Optional[int] = ..., futile_runs: _Optional[int] = ...) -> None: ...
+
+class WaitResponse(_message.Message):
+    __slots__ = ("changed", "read_ts")
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    READ_TS_FIELD_NUMBER: _ClassVar[int]
+    changed: bool
+    read_ts: int
+    def __init__(self, changed: _Optional[bool] = ..., read_ts: _Optional[int] = ...) -> None: ...
+
 class ApplyRequest(_message.Message):
-    __slots__ = ("conditions", "changes", "gets", "receipt", "keyspace")
+    __slots__ = ("conditions", "changes", "gets", "receipt", "keyspace", "receipt_ttl_ms")
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     GETS_FIELD_NUMBER: _ClassVar[int]
     RECEIPT_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     conditions: _containers.RepeatedCompositeFieldContainer[Condition]
     changes: _containers.RepeatedCompositeFieldContainer[Change]
     gets: _containers.RepeatedScalarFieldContainer[bytes]
     receipt: bytes
     keyspace: str
-    def __init__(self, conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., gets: _Optional[_Iterable[bytes]] = ..., receipt: _Optional[bytes] = ..., keyspace: _Optional[str] = ...) -> None: ...
+    receipt_ttl_ms: int
+    def __init__(self, conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., changes: _Optional[_Iterable[_Union[Change, _Mapping]]] = ..., gets: _Optional[_Iterable[bytes]] = ..., receipt: _Optional[bytes] = ..., keyspace: _Optional[str] = ..., receipt_ttl_ms: _Optional[int] = ...) -> None: ...
 
 class Condition(_message.Message):
     __slots__ = ("key", "equals", "absent", "version", "at_least", "at_most")
@@ -147,20 +179,42 @@ class Condition(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., equals: _Optional[bytes] = ..., absent: _Optional[bool] = ..., version: _Optional[int] = ..., at_least: _Optional[int] = ..., at_most: _Optional[int] = ...) -> None: ...
 
 class Change(_message.Message):
-    __slots__ = ("key", "put", "delete", "add", "min", "max")
+    __slots__ = ("key", "put", "delete", "add", "min", "max", "append", "expiring", "expect")
     KEY_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
     ADD_FIELD_NUMBER: _ClassVar[int]
     MIN_FIELD_NUMBER: _ClassVar[int]
     MAX_FIELD_NUMBER: _ClassVar[int]
+    APPEND_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_FIELD_NUMBER: _ClassVar[int]
+    EXPECT_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     put: bytes
     delete: bool
     add: int
     min: int
     max: int
-    def __init__(self, key: _Optional[bytes] = ..., put: _Optional[bytes] = ..., delete: _Optional[bool] = ..., add: _Optional[int] = ..., min: _Optional[int] = ..., max: _Optional[int] = ...) -> None: ...
+    append: bytes
+    expiring: Expiring
+    expect: Condition
+    def __init__(self, key: _Optional[bytes] = ..., put: _Optional[bytes] = ..., delete: _Optional[bool] = ..., add: _Optional[int] = ..., min: _Optional[int] = ..., max: _Optional[int] = ..., append: _Optional[bytes] = ..., expiring: _Optional[_Union[Expiring, _Mapping]] = ..., expect: _Optional[_Union[Condition, _Mapping]] = ...) -> None: ...
+
+class Expiring(_message.Message):
+    __slots__ = ("ttl_ms", "put", "add", "min", "max", "append")
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    ADD_FIELD_NUMBER: _ClassVar[int]
+    MIN_FIELD_NUMBER: _ClassVar[int]
+    MAX_FIELD_NUMBER: _ClassVar[int]
+    APPEND_FIELD_NUMBER: _ClassVar[int]
+    ttl_ms: int
+    put: bytes
+    add: int
+    min: int
+    max: int
+    append: bytes
+    def __init__(self, ttl_ms: _Optional[int] = ..., put: _Optional[bytes] = ..., add: _Optional[int] = ..., min: _Optional[int] = ..., max: _Optional[int] = ..., append: _Optional[bytes] = ...) -> None: ...
 
 class ApplyResponse(_message.Message):
     __slots__ = ("applied", "unmet", "repeated")
@@ -173,12 +227,14 @@ class ApplyResponse(_message.Message):
     def __init__(self, applied: _Optional[_Union[Applied, _Mapping]] = ..., unmet: _Optional[_Union[Unmet, _Mapping]] = ..., repeated: _Optional[bool] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("commit_ts", "keys")
+    __slots__ = ("commit_ts", "keys", "numbers")
     COMMIT_TS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    NUMBERS_FIELD_NUMBER: _ClassVar[int]
     commit_ts: int
     keys: _containers.RepeatedCompositeFieldContainer[KeyState]
-    def __init__(self, commit_ts: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[KeyState, _Mapping]]] = ...) -> None: ...
+    numbers: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, commit_ts: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[KeyState, _Mapping]]] = ..., numbers: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Unmet(_message.Message):
     __slots__ = ("condition", "found")
@@ -189,11 +245,13 @@ class Unmet(_message.Message):
     def __init__(self, condition: _Optional[int] = ..., found: _Optional[_Union[KeyState, _Mapping]] = ...) -> None: ...
 
 class KeyState(_message.Message):
-    __slots__ = ("key", "value", "version")
+    __slots__ = ("key", "value", "version", "deadline_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     version: int
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
+    deadline_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., deadline_ms: _Optional[int] = ...) -> None: ...

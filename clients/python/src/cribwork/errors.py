@@ -50,6 +50,16 @@ class Overflow(Error):
     code = "CW-ONESHOT-OVERFLOW"
 
 
+class LogDamaged(Error):
+    """The counter of a log is no integer from 0 up, or the key of its next entry is taken."""
+
+
+class TooManyWaiters(Error):
+    """The node, or the user, has as many waiting transactions as it may have."""
+
+    code = "CW-WAIT-LIMIT"
+
+
 class TooOld(Error):
     """Garbage collection has passed a snapshot, or the position of a feed.
 
@@ -63,6 +73,12 @@ class HistoryDestroyed(Error):
 
     Another history is that of another cluster or of a clone, or one that a rollback of all disks has undone.
     """
+
+
+class Fenced(Error):
+    """Another consumer has opened the cursor."""
+
+    code = "CW-FEED-FENCED"
 
 
 class KeyspaceNotFound(Error):

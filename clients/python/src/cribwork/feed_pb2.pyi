@@ -35,20 +35,22 @@ class Position(_message.Message):
     def __init__(self, ts: _Optional[int] = ..., start_ts: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class Change(_message.Message):
-    __slots__ = ("key", "value", "deleted", "start_ts", "commit_ts", "last")
+    __slots__ = ("key", "value", "deleted", "start_ts", "commit_ts", "last", "deadline_ms")
     KEY_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     DELETED_FIELD_NUMBER: _ClassVar[int]
     START_TS_FIELD_NUMBER: _ClassVar[int]
     COMMIT_TS_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
+    DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     value: bytes
     deleted: bool
     start_ts: int
     commit_ts: int
     last: bool
-    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., deleted: _Optional[bool] = ..., start_ts: _Optional[int] = ..., commit_ts: _Optional[int] = ..., last: _Optional[bool] = ...) -> None: ...
+    deadline_ms: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., deleted: _Optional[bool] = ..., start_ts: _Optional[int] = ..., commit_ts: _Optional[int] = ..., last: _Optional[bool] = ..., deadline_ms: _Optional[int] = ...) -> None: ...
 
 class FollowRequest(_message.Message):
     __slots__ = ("spans", "after", "unordered", "cluster_id", "identified", "scope", "history_id", "backup")

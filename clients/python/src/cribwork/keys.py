@@ -43,6 +43,11 @@ class Span:
     start: Key = b""
     end: Key = b""
 
+    @classmethod
+    def only(cls, key: Key) -> Self:
+        """Return the span of one key. A tuple itself, as a prefix, stands only for longer tuples."""
+        return cls(key, to_bytes(key) + b"\x00")
+
 
 def pack(elements: tuple[Element, ...]) -> bytes:
     """Return the key of a tuple."""
