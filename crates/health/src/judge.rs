@@ -311,6 +311,17 @@ impl Judge<'_> {
             let message = format!("too few working replicas in {ranges}");
             let hint = "`cribwork ranges` lists them; `cribwork explain range ID` shows the repair";
             self.add(Kind::UnderReplicated, None, message, hint);
+            return;
+        }
+        // The figures of ranges leave out the placement group, which may wait for a node in another zone.
+        let factor = self.survey.figures().map_or(0, |it| it.replication_factor as usize);
+        let members = view.status.placement_stores.len();
+        let leaving = [StoreState::Decommissioning.name(), StoreState::Decommissioned.name()];
+        let staying = view.nodes.iter().filter(|node| !leaving.contains(&node.state.as_str()));
+        if (1..factor).contains(&members) && staying.count() >= factor {
+            let message = format!("placement has only {members} of its {factor} replicas");
+            let hint = "`cribwork explain range 0` shows the repair";
+            self.add(Kind::UnderReplicated, None, message, hint);
         }
     }
 

@@ -142,6 +142,17 @@ fn a_range_can_lose_its_quorum_while_placement_has_one() {
 }
 
 #[test]
+fn a_placement_group_without_its_replicas_is_a_problem_once_there_are_nodes_for_them() {
+    let problems = [4, 5].map(|nodes| {
+        let mut survey = healthy(nodes);
+        report(&mut survey, 1).placement.as_mut().unwrap().replication_factor = 5;
+        view(&mut survey).status.placement_stores = vec![1, 2, 3];
+        found(&survey).1
+    });
+    assert_eq!(problems, [vec![], vec![(Kind::UnderReplicated, None)]]);
+}
+
+#[test]
 fn a_store_must_answer_at_the_address_that_it_advertises() {
     let mut survey = healthy(3);
     view(&mut survey).nodes[2].address = "n2:1".into();
