@@ -8,8 +8,10 @@ use cribwork_kv::RemoteReads;
 use cribwork_proto::cribwork::coordinator::coordinator_server::Coordinator;
 use cribwork_proto::cribwork::coordinator::{
     ApplyRequest, ApplyResponse, CommitRequest, CommitResponse, ReadRequest, ReadResponse,
+    WaitRequest, WaitResponse,
 };
 use cribwork_proto::read_check::{Checked, RemoteCheck};
+use cribwork_types::limits::WAIT_MAX;
 use cribwork_types::{FeatureLevel, Runtime};
 use tokio::sync::OnceCell;
 use tonic::{Request, Response, Status};
@@ -48,6 +50,11 @@ impl Coordinator for BareCoordinator {
             coordinator::read(self.client().await, request.into_inner(), FeatureLevel::OWN).await;
         let (response, _) = served.map_err(|error| status(&error))?;
         Ok(Response::new(response))
+    }
+
+    async fn wait(&self, request: Request<WaitRequest>) -> Result<Response<WaitResponse>, Status> {
+        let served = coordinator::wait(self.client().await, request.into_inner(), WAIT_MAX).await;
+        served.map(Response::new).map_err(|error| status(&error))
     }
 
     /// No caller of a benchmark cancels a call, so the commit needs no task of its own.

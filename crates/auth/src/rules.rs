@@ -109,7 +109,7 @@ pub fn of_method(path: &str) -> Option<Rule> {
         | ("cribwork.namespaces.Namespaces", "Users")
         | ("cribwork.feed.Cursors", "Check" | "RecordRestore")
         | ("cribwork.console.Console", "Link")
-        | ("cribwork.coordinator.Coordinator", "Read" | "Commit" | "Apply")
+        | ("cribwork.coordinator.Coordinator", "Read" | "Commit" | "Apply" | "Wait")
         | ("cribwork.feed.Feed", "Follow" | "Status")
         | ("etcdserverpb.KV", "Range")
         | ("etcdserverpb.Cluster", "MemberList")

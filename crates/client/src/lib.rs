@@ -123,8 +123,8 @@ pub use raw::{CasOutcome, Checksum, RawClient, RawPagedScan, RawRow};
 pub use routing::pages::KvPair;
 pub use transact::{TransactOptions, Transacted};
 pub use txn::{
-    Applied, Isolation, KeyState, Mode, OneShot, PagedScan, Progress, ReadFrom, ServiceSafePoint,
-    Snapshot, Transaction, TransactionOptions, TxnRecordScan, TxnRecords, Unmet,
+    Applied, Isolation, KeyState, LogEntry, Mode, OneShot, PagedScan, Progress, ReadFrom,
+    ServiceSafePoint, Snapshot, Transaction, TransactionOptions, TxnRecordScan, TxnRecords, Unmet,
 };
 
 /// The protobuf messages that appear in this crate's API, such as the responses of [`AdminClient`].

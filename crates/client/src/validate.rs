@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cribwork_proto::cribwork::coordinator::Span;
 use cribwork_types::KeyRange;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALUE_BYTES_MAX};
 
 use crate::ClientError;
@@ -57,4 +58,17 @@ pub(crate) fn check_at_most(
 ) -> Result<(), ClientError> {
     let why = || format!("{count} {unit}; the maximum is {max}");
     if count <= max { Ok(()) } else { Err(ClientError::Invalid { what, why: why() }) }
+}
+
+/// A time to live in milliseconds, rounded up.
+pub(crate) fn ttl_millis(ttl: std::time::Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+pub(crate) fn checked_expiry(expiry: Expiry) -> Result<Expiry, ClientError> {
+    expiry.checked().map_err(|why| ClientError::Invalid { what: "ttl", why })
+}
+
+pub(crate) fn checked_ttl_ms(ttl_ms: u64) -> Result<u64, ClientError> {
+    checked_expiry(Expiry::After(ttl_ms)).map(|_| ttl_ms)
 }

@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cribwork_multiraft::{RaftError, ReadHandle};
+use cribwork_mvcc::one_shot::{Change, OneShot, Outcome, Protocol, Step};
 use cribwork_mvcc::{KeySpan, MvccError};
 use cribwork_proto::keyspace::ALL_KEYSPACES;
 use cribwork_proto::kvrpcpb::{Context, ResolveLockRequest};
 use cribwork_rpc::ServerError;
-use cribwork_rpc::admission::{Lane, Refusal, Requester};
+use cribwork_rpc::admission::{Lane, Permit, Refusal, Requester};
 use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
 
 use crate::api::service::KvService;
@@ -28,6 +29,7 @@ pub use crate::request::view::{UncachedView, View};
 use crate::scheduler::Scheduler;
 pub use crate::scheduler::flow_control::rate_at as write_rate;
 use crate::scheduler::latching::txn_keys;
+use crate::scheduler::one_shot::{Answer, Part};
 
 /// All transactional keys of a range.
 pub fn txn_span(range: &RangeDescriptor) -> KeySpan {
@@ -121,15 +123,62 @@ impl Maintenance {
         keys: &[Bytes],
         batch: WriteBatch,
     ) -> Result<(), MaintenanceError> {
-        let mut collector = Requester::default();
-        collector.is_background = true;
-        let admitted =
-            self.scheduler.admission.admit(&collector, Lane::Write, list(keys, Bytes::len));
-        let refused = |refusal: Refusal| MaintenanceError(self.scheduler.busy(refusal.reason()));
-        let _permit = admitted.await.map_err(refused)?;
+        let _permit = self.admit_background(list(keys, Bytes::len)).await?;
         let write =
             self.scheduler.write(Some(context), txn_keys(keys.iter()), |_| Ok((batch.clone(), ())));
         write.await.map_err(MaintenanceError)
+    }
+
+    /// Commits a deletion of each of `keys` (plain, distinct) whose newest version is a value that has expired. Returns
+    /// those that are locked, and so have to be tried again. It is background work.
+    ///
+    /// # Errors
+    /// If the range no longer matches `context`, the node is overloaded, or the write fails.
+    #[doc(hidden)]
+    pub async fn delete_expired(
+        &self,
+        context: &Context,
+        mut keys: Vec<Bytes>,
+    ) -> Result<Vec<Bytes>, MaintenanceError> {
+        let scheduler = &self.scheduler;
+        let bytes = list(&keys, Bytes::len);
+        let _permit = self.admit_background(bytes).await?;
+        scheduler.sync_max_ts(Some(context)).await.map_err(MaintenanceError)?;
+        let start_ts = scheduler.new_timestamp().await.map_err(MaintenanceError)?;
+        let mut locked = Vec::new();
+        while !keys.is_empty() {
+            let step = |key: &Bytes| Step {
+                key: key.clone(),
+                changes: vec![Change::DeleteExpired],
+                ..Step::default()
+            };
+            let steps = keys.iter().map(step).collect();
+            let part = Arc::new(Part {
+                txn: OneShot { steps, start_ts, protocol: Protocol::OnePhase, repeatable: None },
+                read_ts: None,
+                reads: None,
+                context: Some(context.clone()),
+                origin: Origin::local(),
+                lock_rule: |_, _| Ok(()),
+                bytes,
+            });
+            match scheduler.one_shot(&part, None).await.map_err(MaintenanceError)? {
+                Answer::Evaluated { outcome: Outcome::Committed { .. }, .. } => break,
+                Answer::Evaluated { outcome: Outcome::Locked(locks), .. } => {
+                    keys.retain(|key| locks.iter().all(|lock| lock.key != key));
+                    locked.extend(locks.into_iter().map(|lock| lock.key));
+                }
+                _ => locked.append(&mut keys),
+            }
+        }
+        Ok(locked)
+    }
+
+    async fn admit_background(&self, bytes: usize) -> Result<Permit, MaintenanceError> {
+        let mut collector = Requester::default();
+        collector.is_background = true;
+        let admitted = self.scheduler.admission.admit(&collector, Lane::Write, bytes).await;
+        admitted.map_err(|refusal: Refusal| MaintenanceError(self.scheduler.busy(refusal.reason())))
     }
 
     /// Drops the in-memory state of ranges that no longer have a replica on this store. Call it periodically: nothing

@@ -54,13 +54,15 @@ pub use error::{Conflict, ConflictReason, KeyError, MvccError};
 pub use gc::collect_in;
 pub use gc::{CollectOutcome, CollectParams, CollectPosition, collect};
 pub use key_span::{KeySpan, destroy_range};
-#[doc(hidden)]
-pub use reader::changes::scan_changes_in;
 pub use reader::changes::{Change, ChangeScan, scan_changes};
 #[doc(hidden)]
-pub use reader::get::KnownTxn;
+pub use reader::changes::{DatedChange, scan_changes_in};
+#[doc(hidden)]
+pub use reader::get::{Dated, FoundVersion, KnownTxn};
 pub use reader::get::{ReadItem, Reader};
 pub use reader::scan::ScanOptions;
+#[doc(hidden)]
+pub use record::expiry::deadline_of;
 pub use record::lock::{Lock, LockInfo, LockKind, LockVerdict, ReadOptions};
 pub use record::write::{WriteKind, WriteRecord, WriteRef};
 #[doc(hidden)]
@@ -72,15 +74,21 @@ pub use txn::check_status::{
 #[doc(hidden)]
 pub use txn::commit::commit_observed;
 pub use txn::commit::{CommitOutcome, commit};
+#[doc(hidden)]
+pub use txn::pessimistic::pessimistic_lock_expiring;
 pub use txn::pessimistic::{
     Find, LockedKey, PessimisticLockOutcome, PessimisticLockParams, pessimistic_lock,
     pessimistic_rollback, release_pessimistic_locks,
 };
+#[doc(hidden)]
+pub use txn::prewrite::prewrite_expiring;
 pub use txn::prewrite::{
     CommitMode, KeyCheck, PrewriteMutation, PrewriteOp, PrewriteOutcome, PrewriteParams, prewrite,
     prewrite_bounded,
 };
 pub use txn::records::{TxnRecordsOutcome, TxnRecordsParams, TxnWrite, txn_records};
+#[doc(hidden)]
+pub use txn::refresh::refresh_at;
 pub use txn::refresh::{ReadSpan, RefreshOutcome, RefreshParams, RefreshPosition, refresh};
 pub use txn::resolve::{ResolveOutcome, ResolveParams, resolve_locks, scan_locks};
 pub use txn::rollback::{CleanupOutcome, cleanup, rollback};

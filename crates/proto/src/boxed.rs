@@ -14,5 +14,7 @@ pub(crate) fn is_boxed(field: &FieldDescriptorProto) -> bool {
                 | ".kvrpcpb.ReadCheck"
                 | ".kvrpcpb.Reservation"
                 | ".kvrpcpb.Reads"
+                | ".kvrpcpb.Poll"
+                | ".kvrpcpb.Subscription"
         )
 }

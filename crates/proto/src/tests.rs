@@ -62,6 +62,7 @@ fn golden_raw_and_transactional_requests() {
             key: Bytes::from_static(b"k"),
             value: Bytes::from_static(b"v"),
             assertion: kvrpcpb::Assertion::NotExist.into(),
+            ..Default::default()
         }],
         primary_lock: Bytes::from_static(b"k"),
         start_version: 1,

@@ -75,6 +75,9 @@ impl FeatureLevel {
     /// The level at which every store checks reads on the batch stream, and limits the values of a batch get.
     #[doc(hidden)]
     pub const ONE_ROUND: FeatureLevel = Self::HISTORY;
+    /// The level of deadlines in locks and commit records, of logs, and of waiting transactions.
+    #[doc(hidden)]
+    pub const APPLICATIONS: FeatureLevel = Self::HISTORY;
     /// The level of this build.
     pub const OWN: FeatureLevel = Self::HISTORY;
 

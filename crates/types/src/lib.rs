@@ -10,6 +10,8 @@ pub mod codec;
 mod descriptor;
 mod epoch;
 mod error;
+#[doc(hidden)]
+pub mod expiry;
 mod feature;
 pub mod feed;
 #[cfg(test)]
@@ -24,6 +26,8 @@ pub mod key_shape;
 #[doc(hidden)]
 pub mod keyspace;
 pub mod limits;
+#[doc(hidden)]
+pub mod log_key;
 mod mutation;
 pub mod namespace;
 #[doc(hidden)]

@@ -29,6 +29,10 @@ pub const ONE_SHOT_OPERATIONS_MAX: usize = 1024;
 #[doc(hidden)]
 pub const ONE_SHOT_BYTES_MAX: usize = 1024 * 1024;
 
+/// Maximum size of a one-shot transaction's part that has a single key, in bytes.
+#[doc(hidden)]
+pub const STEP_BYTES_MAX: usize = KEY_BYTES_MAX + VALUE_BYTES_MAX;
+
 /// Most keys in a `Read`, most changes in a `Commit`, and most keys and spans that a `Commit` has read.
 #[doc(hidden)]
 pub const COORDINATED_KEYS_MAX: usize = 10_000;
@@ -41,6 +45,12 @@ pub const COORDINATED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// A `Read` response ends before the row that would take it over this many bytes, unless that is its first.
 #[doc(hidden)]
 pub const READ_PAGE_BYTES: usize = 1024 * 1024;
+/// The longest time to live of a transactional value, in milliseconds: ten years.
+#[doc(hidden)]
+pub const TTL_MS_MAX: u64 = 3653 * 24 * 60 * 60 * 1000;
+/// The longest wait of one `Wait` call. A store forgets a waiter soon after this.
+#[doc(hidden)]
+pub const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(120);
 /// The longest time for which younger writers wait for one run of a transaction that keeps losing conflicts.
 #[doc(hidden)]
 pub const RESERVATION_LIFE_MAX: std::time::Duration = std::time::Duration::from_secs(5);

@@ -1,21 +1,21 @@
 //! The `Apply` call of a node: a one-shot transaction, or a read if it has only gets.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use cribwork_proto::cribwork::coordinator::apply_response::Outcome;
-use cribwork_proto::cribwork::coordinator::condition::Test;
 use cribwork_proto::cribwork::coordinator::{
     self as wire, ApplyRequest, ApplyResponse, ReadRequest, ReadResponse,
 };
-use cribwork_types::Timestamp;
 use cribwork_types::limits::{ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
 
-use super::changes::kind_of;
-use crate::txn::one_shot::{OnWait, apply_to_end};
-use crate::{Applied, Client, ClientError, KeyState, OneShot, Unmet};
+use super::changes::{condition_of, operation_of, wire_state};
+use crate::txn::one_shot::{OnWait, Operation, apply_to_end};
+use crate::{Applied, Client, ClientError, OneShot, Unmet};
 
 /// The read that serves a request with only gets. `None` for any other request, or one past a limit.
 pub fn as_read(request: &ApplyRequest) -> Option<ReadRequest> {
-    let ApplyRequest { conditions, changes, gets, receipt, keyspace } = request;
+    let ApplyRequest { conditions, changes, gets, receipt, keyspace, .. } = request;
     let only_gets = conditions.is_empty() && changes.is_empty() && receipt.is_empty();
     if !only_gets || !(1..=ONE_SHOT_OPERATIONS_MAX).contains(&gets.len()) {
         return None;
@@ -29,7 +29,8 @@ pub fn as_read(request: &ApplyRequest) -> Option<ReadRequest> {
 
 /// The response to such a request.
 pub fn read_response(ReadResponse { read_ts, keys, .. }: ReadResponse) -> ApplyResponse {
-    let outcome = Some(Outcome::Applied(wire::Applied { commit_ts: read_ts, keys }));
+    let outcome =
+        Some(Outcome::Applied(wire::Applied { commit_ts: read_ts, keys, numbers: Vec::new() }));
     ApplyResponse { outcome, repeated: false }
 }
 
@@ -42,20 +43,16 @@ pub fn one_shot_of(request: ApplyRequest) -> Result<OneShot, String> {
     }
     let mut one_shot = OneShot::new();
     for (index, wire::Condition { key, test }) in request.conditions.into_iter().enumerate() {
-        one_shot = match test {
-            Some(Test::Equals(value)) => one_shot.expect(key, value),
-            Some(Test::Absent(true)) => one_shot.expect_absent(key),
-            Some(Test::Version(version)) => one_shot.expect_version(key, Timestamp(version)),
-            Some(Test::AtLeast(bound)) => one_shot.expect_at_least(key, bound),
-            Some(Test::AtMost(bound)) => one_shot.expect_at_most(key, bound),
-            Some(Test::Absent(false)) | None => {
-                let fields = "equals, absent (true), version, at_least or at_most";
-                return Err(format!("condition {index} needs {fields}"));
-            }
-        };
+        one_shot = one_shot.condition(key, condition_of(index, test)?);
     }
     for (index, wire::Change { key, action }) in request.changes.into_iter().enumerate() {
-        one_shot = one_shot.change(key, kind_of(index, action)?);
+        one_shot = match operation_of(index, action)? {
+            Operation::Change(change) => one_shot.with_change(key, change),
+            Operation::Expect(_) => return Err(format!("change {index} belongs in `conditions`")),
+        };
+    }
+    if request.receipt_ttl_ms != 0 {
+        one_shot = one_shot.receipt_expires_in(Duration::from_millis(request.receipt_ttl_ms));
     }
     let one_shot = request.gets.into_iter().fold(one_shot, OneShot::get);
     let receipt: Option<Bytes> = Some(request.receipt).filter(|key| !key.is_empty());
@@ -72,15 +69,16 @@ pub async fn apply(
 }
 
 fn response_of(outcome: Result<Applied, Unmet>) -> ApplyResponse {
-    let state =
-        |it: KeyState| wire::KeyState { key: it.key, value: it.value, version: it.version.get() };
     let (outcome, repeated) = match outcome {
-        Ok(Applied { commit_ts, keys, repeated, .. }) => {
-            let keys = keys.into_iter().map(state).collect();
-            (Outcome::Applied(wire::Applied { commit_ts: commit_ts.get(), keys }), repeated)
+        Ok(Applied { commit_ts, keys, repeated, numbers, .. }) => {
+            let keys = keys.into_iter().map(wire_state).collect();
+            (
+                Outcome::Applied(wire::Applied { commit_ts: commit_ts.get(), keys, numbers }),
+                repeated,
+            )
         }
         Err(Unmet { condition, found, repeated, .. }) => {
-            let unmet = wire::Unmet { condition: condition as u32, found: Some(state(found)) };
+            let unmet = wire::Unmet { condition: condition as u32, found: Some(wire_state(found)) };
             (Outcome::Unmet(unmet), repeated)
         }
     };

@@ -1,20 +1,22 @@
-//! A node's side of `Read`, `Commit` and `Apply`: the node runs them for its caller with a client of its own.
+//! A node's side of `Read`, `Commit`, `Apply` and `Wait`: the node runs them for its caller with a client of its own.
 //!
 //! The node's service has checked the caller's rights and admitted the call. This module turns the request into reads of
 //! a snapshot, or into a one-shot transaction (`txn::one_shot`), and builds the response.
 //!
-//! * `read`, `commit`, `apply`: the three calls.
-//! * `changes`: the changes that the last two share.
+//! * `read`, `commit`, `apply`, `wait`: the four calls.
+//! * `changes`: what several of them convert.
 
 mod apply;
 mod changes;
 mod commit;
 mod read;
+mod wait;
 
 pub use apply::{apply, as_read, one_shot_of, read_response};
 pub use commit::{Caller, commit};
 use cribwork_proto::read_check::{Checked, RemoteCheck};
 pub use read::read;
+pub use wait::wait;
 
 use crate::Client;
 pub use crate::txn::one_shot::OnWait;

@@ -168,7 +168,13 @@ impl Reader<'_> {
                 return;
             }
             let (value, version) = row.map(|row| (row.value.clone(), row.commit_ts)).unzip();
-            states.push(KeyState { key: key.clone(), value, version: version.unwrap_or(0) });
+            let deadline_ms = row.map_or(0, |row| row.deadline_ms);
+            states.push(KeyState {
+                key: key.clone(),
+                value,
+                version: version.unwrap_or(0),
+                deadline_ms,
+            });
         }
     }
 
@@ -206,7 +212,7 @@ impl Reader<'_> {
                     };
                     return Ok(Page { rows, rest: Some(rest_of(rest)) });
                 }
-                rows.push(Row { key, value });
+                rows.push(Row { deadline_ms: pages.deadline_ms(&key), key, value });
             }
             if rows.len() >= limit || self.is_late() {
                 break;

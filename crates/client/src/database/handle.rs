@@ -2,19 +2,23 @@
 
 use std::fmt;
 use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_types::{BoxFuture, RuntimeExt, Timestamp};
 use futures_util::TryFutureExt;
+use futures_util::future::{Either, select};
 use tokio::sync::watch;
 
 use super::range::IntoKeyRange;
 use super::raw_kv::RawKv;
 use super::read_txn::ReadTxn;
 use super::retry_cause::RetryCause;
-use super::txn::Txn;
+use super::txn::{Run, Txn};
 use super::watch::Watch;
 use crate::feed::FeedOptions;
+use crate::txn::wait::{Waited, Waiting};
 use crate::{Applied, Client, ClientError, Isolation, Mode, OneShot, TransactOptions, Unmet};
 
 /// A cluster's data. Cheap to clone: all handles share connections and routes, and each has its own options.
@@ -99,6 +103,8 @@ impl Database {
     /// Runs `body` in a transaction, and commits if it returns `Ok`. After a conflict, a deadlock or a lock wait that
     /// timed out, `body` runs again in a new transaction, so it must have no other side effects.
     ///
+    /// It also runs again after [`Txn::wait`]. Only [`Self::with_timeout`] and [`Self::close`] limit that wait.
+    ///
     /// An `Err` rolls the transaction back. Its type is yours, and needs only `From<ClientError>`. It is retried only if
     /// a call on the transaction has [failed in one of those ways](ClientError::is_transaction_retryable), however
     /// `body` has wrapped that error.
@@ -125,12 +131,50 @@ impl Database {
         Fut: Future<Output = Result<T, E>>,
     {
         let _running = self.admit()?;
-        let attempt = move |transaction| {
-            let cause = RetryCause::default();
-            body(Txn::of_run(transaction, cause.clone())).map_err(move |error| cause.attach(error))
+        let client = self.for_call();
+        let mut futile_runs = 0;
+        loop {
+            let run = Arc::new(Run { futile_runs, ..Run::default() });
+            let attempt = |transaction| {
+                let cause = RetryCause::default();
+                let txn = Txn::of_run(transaction, cause.clone(), run.clone());
+                body(txn).map_err(move |error| cause.attach(error))
+            };
+            // The outcome ends with this block, so that it need not be `Send`.
+            let waiting = {
+                let outcome = client.retry(self.options, attempt).await;
+                let Some(waiting) = run.waiting.lock().take() else {
+                    return outcome.map(|done| done.value).map_err(|failure| failure.error);
+                };
+                waiting
+            };
+            Box::pin(self.wait(&client, waiting)).await?;
+            futile_runs = futile_runs.saturating_add(1);
+        }
+    }
+
+    /// Waits for a change, for the deadline of `client`, or for [`Self::close`].
+    async fn wait(&self, client: &Client, mut waiting: Waiting) -> Result<(), ClientError> {
+        let core = client.core();
+        let changed = async {
+            loop {
+                let left = core.before_deadline(Duration::MAX);
+                if left.is_zero() {
+                    let why = "nothing that the transaction has read has changed".to_owned();
+                    return Err(ClientError::Timeout { what: "wait", why });
+                }
+                match waiting.wait(core, left).await {
+                    Ok(Waited::Changed) => return Ok(()),
+                    // A wait outlasts an outage.
+                    Ok(Waited::UnchangedUpTo(_)) | Err(ClientError::Timeout { .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
         };
-        let outcome = self.for_call().retry(self.options, attempt).await;
-        outcome.map(|done| done.value).map_err(|failure| failure.error)
+        match select(pin!(changed), self.closing()).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right((closed, _)) => Err(closed),
+        }
     }
 
     /// Begins a transaction that you [commit](Txn::commit) and retry yourself.

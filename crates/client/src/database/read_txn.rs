@@ -40,6 +40,17 @@ impl ReadTxn {
         self.inner.get(copied(key)).await
     }
 
+    /// Returns when the value of a key expires; `None` if it is absent, or does not.
+    ///
+    /// # Errors
+    /// As [`Snapshot::get`].
+    pub async fn deadline(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<Option<std::time::SystemTime>, ClientError> {
+        Ok(self.inner.get_with_deadline(copied(key)).await?.and_then(|(_, deadline)| deadline))
+    }
+
     /// Returns the given keys that exist, with their values, in key order.
     ///
     /// # Errors

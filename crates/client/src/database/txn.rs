@@ -1,13 +1,18 @@
 //! [`Txn`]: a transaction that reads and writes.
 
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
 use bytes::Bytes;
 use cribwork_types::Timestamp;
+use parking_lot::Mutex;
 
 use super::range::IntoKeyRange;
 use super::retry_cause::RetryCause;
 use super::scan::{Scan, Source};
+use crate::txn::wait::Waiting;
 use crate::validate::{all_copied, copied};
-use crate::{ClientError, KvPair, Transaction};
+use crate::{ClientError, KvPair, LogEntry, Transaction};
 
 /// A transaction, from [`Database::run`](crate::Database::run) or [`Database::begin`](crate::Database::begin). It reads
 /// one snapshot and its own writes, which the client buffers until the commit.
@@ -17,19 +22,27 @@ use crate::{ClientError, KvPair, Transaction};
 pub struct Txn {
     inner: Transaction,
     cause: RetryCause,
-    /// True if the retry loop commits it.
-    in_run: bool,
+    /// Set if the retry loop commits it.
+    run: Option<Arc<Run>>,
+}
+
+/// What the attempts of one call of `run` share until it waits.
+#[derive(Default)]
+pub(super) struct Run {
+    pub(super) futile_runs: u32,
+    /// Set by [`Txn::wait`].
+    pub(super) waiting: Mutex<Option<Waiting>>,
 }
 
 impl From<Transaction> for Txn {
     fn from(inner: Transaction) -> Self {
-        Self { inner, cause: RetryCause::default(), in_run: false }
+        Self { inner, cause: RetryCause::default(), run: None }
     }
 }
 
 impl Txn {
-    pub(super) fn of_run(inner: Transaction, cause: RetryCause) -> Self {
-        Self { inner, cause, in_run: true }
+    pub(super) fn of_run(inner: Transaction, cause: RetryCause, run: Arc<Run>) -> Self {
+        Self { inner, cause, run: Some(run) }
     }
 
     /// Returns the start timestamp, which identifies the transaction in errors and feeds.
@@ -93,6 +106,74 @@ impl Txn {
         self.inner.put(copied(key), copied(value))
     }
 
+    /// Writes a key that expires `ttl` after the commit, as if it were deleted then.
+    ///
+    /// # Errors
+    /// As [`Transaction::put_with_ttl`].
+    pub fn put_with_ttl(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<(), ClientError> {
+        self.inner.put_with_ttl(copied(key), copied(value), ttl)
+    }
+
+    /// Returns when the value that `key` had before this transaction expires; `None` if it is absent, or does not.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn deadline(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>, ClientError> {
+        self.cause.note(self.inner.deadline(copied(key)).await)
+    }
+
+    /// Appends `value` to the log whose keys start with `log`, such as a packed tuple. The result has the entry's number
+    /// once the transaction has committed.
+    ///
+    /// # Errors
+    /// As [`Transaction::append`].
+    pub fn append(
+        &self,
+        log: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<LogEntry, ClientError> {
+        self.inner.append(copied(log), copied(value), None)
+    }
+
+    /// As [`Self::append`], for an entry that expires `ttl` after the commit.
+    ///
+    /// # Errors
+    /// As [`Transaction::append`].
+    pub fn append_with_ttl(
+        &self,
+        log: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        ttl: Duration,
+    ) -> Result<LogEntry, ClientError> {
+        self.inner.append(copied(log), copied(value), Some(ttl))
+    }
+
+    /// Discards this run, and makes [`Database::run`](crate::Database::run) start the next one once something that it has
+    /// read has changed or expired. It never succeeds: pass its error on with `?`.
+    ///
+    /// ```no_run
+    /// # async fn example(db: cribwork_client::Database) -> Result<(), cribwork_client::ClientError> {
+    /// let config = db.run(async |txn| txn.get("config").await?.map_or_else(|| txn.wait(), Ok)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// `run` returns [`ClientError::Invalid`] if the transaction has read nothing. So does this call outside `run`.
+    pub fn wait<T>(&self) -> Result<T, ClientError> {
+        let Some(run) = &self.run else {
+            let why = "only a transaction of `Database::run` can wait".to_owned();
+            return Err(ClientError::Invalid { what: "wait", why });
+        };
+        *run.waiting.lock() = Some(self.inner.begin_wait(run.futile_runs)?);
+        Err(ClientError::Finished)
+    }
+
     /// Writes a key that must be absent. If it exists, the commit fails with [`ClientError::AlreadyExists`].
     ///
     /// # Errors
@@ -140,7 +221,7 @@ impl Txn {
     /// # Errors
     /// As [`Transaction::commit`]; [`ClientError::Invalid`] inside [`Database::run`](crate::Database::run).
     pub async fn commit(self) -> Result<Timestamp, ClientError> {
-        if self.in_run {
+        if self.run.is_some() {
             let why = "`Database::run` commits when its closure returns `Ok`".to_owned();
             return Err(ClientError::Invalid { what: "commit", why });
         }

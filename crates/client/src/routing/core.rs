@@ -28,6 +28,7 @@ use crate::routing::preferred::Preferred;
 use crate::routing::request::Effect;
 use crate::routing::status_cache::StatusCache;
 use crate::routing::stores::{Paths, Slot, Stores};
+use crate::routing::subscriptions::Subscriptions;
 use crate::routing::tso::TsoBatcher;
 use crate::{ClientError, ClientOptions};
 
@@ -69,6 +70,7 @@ pub(crate) struct Shared {
     pub(super) paths: Arc<Paths>,
     pub(crate) statuses: StatusCache,
     pub(crate) key_queues: KeyQueues,
+    pub(crate) subscriptions: Subscriptions,
     pub(crate) locality: Locality,
     pub(super) retry_budget: Arc<RetryBudget>,
     pub(crate) preferred: Preferred,
@@ -121,6 +123,7 @@ impl Shared {
             newest_timestamp: AtomicU64::new(0),
             deadline_us: Arc::new(AtomicU64::new(u64::MAX)),
             tso,
+            subscriptions: Subscriptions::default(),
             background: watch::Sender::default(),
             is_probing_pd: AtomicBool::new(false),
             pd_cancelled_us: AtomicU64::new(0),

@@ -41,5 +41,6 @@ pub(crate) mod roster;
 pub(crate) mod send;
 pub(crate) mod status_cache;
 mod stores;
+pub(crate) mod subscriptions;
 mod tso;
 pub(crate) mod window;

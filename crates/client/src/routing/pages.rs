@@ -60,6 +60,8 @@ pub(crate) struct Pages {
     /// Most rows that a store reads in time. It falls after a timeout, and rises slowly with each page.
     rows_in_time: u32,
     rows: u32,
+    /// Of the transactional values in the last page that expire, in Unix milliseconds.
+    pub(crate) deadlines: std::collections::BTreeMap<Bytes, u64>,
 }
 
 impl Pages {
@@ -75,7 +77,13 @@ impl Pages {
             grows: false,
             rows_in_time: SCAN_LIMIT_MAX,
             rows,
+            deadlines: Default::default(),
         }
+    }
+
+    /// The deadline of `key` in the last page; 0 if it has none.
+    pub(crate) fn deadline_ms(&self, key: &[u8]) -> u64 {
+        self.deadlines.get(key).copied().unwrap_or(0)
     }
 
     /// Limits every page to `rows` rows, but at least one.

@@ -47,7 +47,8 @@ fn batch_get_class(request: &kvrpcpb::BatchGetRequest) -> Class {
     match &request.reservation {
         Some(reservation) if reservation.waiter_ts != 0 => Class::MayWait,
         // A transaction checks its reads while it holds locks.
-        None if request.check.is_some() => Class::Exempt,
+        None if request.check.as_ref().is_some_and(|it| it.waiter.is_none()) => Class::Exempt,
+        None if request.poll.is_some() => Class::Exempt,
         _ => Class::Ordinary,
     }
 }

@@ -6,6 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb::{self, Op};
 use cribwork_types::KeyRange;
+use cribwork_types::expiry::Expiry;
 
 use crate::routing::pages::KvPair;
 
@@ -28,6 +29,8 @@ enum Write {
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     writes: BTreeMap<Bytes, Write>,
+    /// Of the values in `writes` that expire.
+    expiries: BTreeMap<Bytes, Expiry>,
     bytes: usize,
 }
 
@@ -47,6 +50,17 @@ impl Buffer {
             _ => Write::Put(value),
         };
         self.set(key, write);
+    }
+
+    pub(super) fn put_expiring(&mut self, key: Bytes, value: Bytes, expiry: Expiry) {
+        self.put(key.clone(), value);
+        self.expiries.insert(key, expiry);
+    }
+
+    /// The keys that are locked, and not written.
+    pub(super) fn locked_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let is_lock = |write: &Write| matches!(write, Write::Lock | Write::Held(_));
+        self.writes.iter().filter(move |(_, write)| is_lock(write)).map(|(key, _)| key)
     }
 
     /// Buffers an insert. Returns false if the transaction knows that the key exists.
@@ -86,6 +100,7 @@ impl Buffer {
     }
 
     fn set(&mut self, key: Bytes, write: Write) {
+        self.expiries.remove(&key);
         self.bytes += key.len() + write.value().map_or(0, Bytes::len);
         if let Some(old) = self.writes.insert(key.clone(), write) {
             self.bytes -= key.len() + old.value().map_or(0, Bytes::len);
@@ -181,7 +196,15 @@ impl Buffer {
                     Write::CheckAbsent => (Op::CheckNotExists, Bytes::new()),
                     Write::Lock | Write::Held(_) => (Op::Lock, Bytes::new()),
                 };
-                kvrpcpb::Mutation { op: op.into(), key, value, ..Default::default() }
+                let (ttl_ms, deadline_ms) = Expiry::to_fields(self.expiries.get(&key).copied());
+                kvrpcpb::Mutation {
+                    op: op.into(),
+                    key,
+                    value,
+                    ttl_ms,
+                    deadline_ms,
+                    ..Default::default()
+                }
             })
             .collect()
     }

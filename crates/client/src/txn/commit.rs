@@ -57,6 +57,8 @@ pub(super) struct Committer {
     pub(super) progress: Arc<Counts>,
     /// The reads that must still be valid at the commit timestamp.
     pub(super) reads: Vec<ReadSpan>,
+    /// The deadline of a value that a one-shot transaction has seen.
+    pub(super) commit_before: Option<Timestamp>,
     pub(super) fast_paths: FastPaths,
     /// True once a 1PC or async commit prewrite has been built, which may commit the transaction by itself.
     pub(super) may_decide: AtomicBool,
@@ -107,6 +109,7 @@ impl Committer {
             limits,
             progress,
             reads,
+            commit_before: None,
             fast_paths,
             mutations,
             primary,
@@ -290,6 +293,14 @@ impl Committer {
             );
             call.pause(&*self.core.runtime, vec![reason]).await?;
             commit_ts = self.core.timestamp(call).await?;
+        }
+        if self
+            .commit_before
+            .is_some_and(|it| it <= commit_ts && !mutant!("second-phase-past-deadline"))
+        {
+            return Err(ClientError::Aborted {
+                why: "a value that it has seen has expired".into(),
+            });
         }
         if self.reads.is_empty() || mutant!("refresh-skipped") {
             return Ok(commit_ts);

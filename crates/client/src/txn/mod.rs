@@ -21,8 +21,11 @@
 //! * `ttl_heartbeat`: keeps the primary lock alive.
 //! * `limits`, `progress`: the time limits and the progress of a commit.
 //! * `service_safe_point`: protects long-lived snapshots from garbage collection.
+//! * `appends`: the commit of a transaction that appends to logs.
+//! * `wait`: waits until something that was read changes.
 //! * `records`: finds the locks and MVCC records of one transaction.
 
+mod appends;
 mod buffer;
 mod commit;
 mod detached_commit;
@@ -47,7 +50,9 @@ mod service_safe_point;
 mod snapshot;
 mod transaction;
 mod ttl_heartbeat;
+pub(crate) mod wait;
 
+pub use appends::LogEntry;
 pub(crate) use one_shot::apply;
 pub use one_shot::{Applied, KeyState, OneShot, Unmet};
 pub use options::{Isolation, Mode, TransactionOptions};

@@ -38,6 +38,12 @@ impl PagedScan {
         self
     }
 
+    /// When the stored value of `key` in the last page expires, in Unix milliseconds; 0 if it does not.
+    #[doc(hidden)]
+    pub fn deadline_ms(&self, key: &[u8]) -> u64 {
+        self.pages.deadline_ms(key)
+    }
+
     /// Returns the next page, which has at least one row; `None` at the end. Each page has its own timeout.
     /// Cancelling this call loses nothing.
     ///

@@ -72,6 +72,8 @@ struct Taken {
     primary: Option<Bytes>,
     /// The `for_update_ts` of each key; `None` while the result of its request is unknown.
     keys: BTreeMap<Bytes, Option<Timestamp>>,
+    /// Those whose values were read, and expire.
+    expiring: std::collections::BTreeSet<Bytes>,
     /// True once no further locks may be acquired.
     ended: bool,
 }
@@ -155,6 +157,9 @@ impl Locks {
         let mut taken = self.taken.lock();
         for (key, row) in keys.iter().zip(&rows) {
             let as_of = self.locked_as_of(row);
+            if row.expires {
+                taken.expiring.insert(key.clone());
+            }
             // Another handle may have read the key under an earlier lock that has since been lost.
             if *taken.keys.entry(key.clone()).or_default().get_or_insert(as_of) != as_of {
                 return Err(ClientError::Aborted { why: "one of its locks was lost".to_owned() });
@@ -221,6 +226,11 @@ impl Locks {
             let waiter = self.waiter(holder.1, since, limits.waits_until(met_at));
             core.wait_for_locks(&mut call, vec![lock], waiter).await?;
         }
+    }
+
+    /// True if the value that was read under the lock on `key` has a deadline.
+    pub(super) fn expires(&self, key: &[u8]) -> bool {
+        self.taken.lock().expiring.contains(key)
     }
 
     /// True if the key is known to be locked.

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use cribwork_proto::kvrpcpb::{LockInfo, Mutation, Op, PrewriteRequest, PrewriteResponse};
+use cribwork_proto::one_shot::{WITH_EXPIRY, is_too_new};
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 
 use super::commit::{Committed, Committer, is_undetermined};
+use super::one_shot::not_agreed;
 use super::refresh::{for_one_round, read_only};
 use super::resolve::{Waiter, key_failure};
 use crate::ClientError;
@@ -122,7 +124,9 @@ impl Committer {
         let reads =
             (protocol == CommitProtocol::OneRound).then(|| for_one_round(&self.reads)).flatten();
         let read_ts = reads.as_ref().map_or(0, |it| it.read_ts);
+        let expires = group.iter().any(|it| it.ttl_ms != 0 || it.deadline_ms != 0);
         PrewriteRequest {
+            assertion_level: if expires { WITH_EXPIRY } else { 0 },
             mutations: group.to_vec(),
             reads,
             primary_lock: self.primary.clone(),
@@ -180,7 +184,8 @@ impl Committer {
                 // A prewrite is atomic, so this group has written no locks.
                 pending.extend(group);
                 for error in response.errors {
-                    match key_failure(error) {
+                    let is_too_new = is_too_new(&error.abort);
+                    match if is_too_new { Err(not_agreed()) } else { key_failure(error) } {
                         Ok(lock) => locks.push(lock),
                         Err(error) => {
                             // These keys may be locked despite the error, now or later.

@@ -54,7 +54,7 @@ pub(super) fn for_one_round(reads: &[ReadSpan]) -> Option<Box<kvrpcpb::Reads>> {
 }
 
 /// The request that checks the `reads` of one range at `to`.
-fn check_request(
+pub(super) fn check_request(
     start_ts: Timestamp,
     reads: &[ReadSpan],
     to: Timestamp,

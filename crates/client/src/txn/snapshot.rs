@@ -2,13 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
 use cribwork_types::{KeyRange, Timestamp, key, mutant};
 
+use parking_lot::Mutex;
+
+use super::one_shot::time_of;
 use super::paged_scan::PagedScan;
 use super::read_locks::{Pass, ReadLocks};
+use super::read_set::{ReadSet, point};
 use super::resolve::key_failure;
 use crate::ClientError;
 use crate::routing::call::Call;
@@ -40,6 +45,8 @@ pub struct Snapshot {
     core: Arc<Core>,
     from: ReadFrom,
     locks: ReadLocks,
+    /// For the snapshot of a transaction: covers the keys whose values it has read, and that expire.
+    pub(super) expiring: Option<Arc<Mutex<ReadSet>>>,
 }
 
 /// The keys that a batch get has yet to read with one kind of pass, and the holders of their locks.
@@ -70,7 +77,18 @@ pub(crate) struct Found {
 
 impl Snapshot {
     pub(crate) fn new(core: Arc<Core>, ts: Timestamp) -> Self {
-        Self { core, from: ReadFrom::Leader, locks: ReadLocks::new(ts) }
+        Self { core, from: ReadFrom::Leader, locks: ReadLocks::new(ts), expiring: None }
+    }
+
+    /// A snapshot that notes which of the values that it reads expire.
+    pub(super) fn of_transaction(core: Arc<Core>, ts: Timestamp) -> Self {
+        Self { expiring: Some(Arc::default()), ..Self::new(core, ts) }
+    }
+
+    pub(super) fn note_expiring(&self, key: &Bytes) {
+        if let Some(expiring) = &self.expiring {
+            expiring.lock().add(point(key.clone()));
+        }
     }
 
     /// Returns the same snapshot, read from the replicas that `from` selects.
@@ -101,6 +119,17 @@ impl Snapshot {
     /// # Errors
     /// [`ClientError`]; [`ClientError::Locked`] if the key stays locked until the call times out.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
+        Ok(self.get_with_deadline(key).await?.map(|(value, _)| value))
+    }
+
+    /// As [`Self::get`], with the time at which the value expires.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn get_with_deadline(
+        &self,
+        key: impl Into<Bytes>,
+    ) -> Result<Option<(Bytes, Option<SystemTime>)>, ClientError> {
         let key = checked_key(key)?;
         let route_key = txn_route_key(&key);
         let mut call = self.core.call("get", Effect::Read);
@@ -114,7 +143,8 @@ impl Snapshot {
             };
             let response = self.core.send_key(&mut call, &route_key, &request).await?;
             let Some(error) = response.error else {
-                return Ok((!response.not_found).then_some(response.value));
+                let deadline = time_of(response.deadline_ms).inspect(|_| self.note_expiring(&key));
+                return Ok((!response.not_found).then_some((response.value, deadline)));
             };
             let locks = [key_failure(*error)?];
             let passes = self.locks.wait(&self.core, &mut call, &locks, pass != Pass::None).await?;
@@ -199,6 +229,8 @@ impl Snapshot {
                 for row in found.rows.iter_mut().filter(|row| with_versions && row.commit_ts == 0) {
                     row.commit_ts = versions.get(&row.key).copied().unwrap_or_default();
                 }
+                let expiring = found.rows.iter().filter(|row| row.deadline_ms != 0);
+                expiring.for_each(|row| self.note_expiring(&row.key));
                 found.rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
                 return Ok(found);
             }
@@ -330,8 +362,11 @@ impl Snapshot {
                 }
             }
             let mut locks = Vec::new();
-            let found = take_rows(response.pairs, &mut locks)?.into_iter();
-            let mut found: Vec<KvPair> = found.map(|row| (row.key, row.value)).collect();
+            let found = take_rows(response.pairs, &mut locks)?;
+            pages.deadlines.clear();
+            self.note_deadlines(pages, &found);
+            let mut found: Vec<KvPair> =
+                found.into_iter().map(|row| (row.key, row.value)).collect();
             if locks.is_empty() {
                 pages.advance(asked, &found, &range);
             } else {
@@ -342,6 +377,13 @@ impl Snapshot {
             return Ok(found);
         }
         Ok(Vec::new())
+    }
+
+    fn note_deadlines(&self, pages: &mut Pages, rows: &[kvrpcpb::KvPair]) {
+        for row in rows.iter().filter(|row| row.deadline_ms != 0) {
+            self.note_expiring(&row.key);
+            pages.deadlines.insert(row.key.clone(), row.deadline_ms);
+        }
     }
 
     /// Adds the values of the locked keys to the rows of a page, and advances past both.
@@ -355,9 +397,9 @@ impl Snapshot {
     ) -> Result<(), ClientError> {
         let mut scanned = found.clone();
         scanned.extend(locks.iter().map(|lock| (lock.key.clone(), Bytes::new())));
-        for kvrpcpb::KvPair { key, value, .. } in
-            self.read_keys(call, Vec::new(), locks, Wanted::Values).await?.rows
-        {
+        let rows = self.read_keys(call, Vec::new(), locks, Wanted::Values).await?.rows;
+        self.note_deadlines(pages, &rows);
+        for kvrpcpb::KvPair { key, value, .. } in rows {
             found.push((key, if pages.keys_only { Bytes::new() } else { value }));
         }
         for rows in [&mut scanned, found] {

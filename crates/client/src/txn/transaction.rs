@@ -5,12 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_proto::cribwork::steps::{Change, change};
 use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::kvrpcpb::{Mutation, Op};
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::SCAN_LIMIT_MAX;
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, SpanSet, Timestamp, mutant};
 use parking_lot::Mutex;
 
+use super::appends::{self, Append, LogEntry, Work};
 use super::buffer::Buffer;
 use super::commit::Committer;
 use super::detached_commit::DetachedCommit;
@@ -24,16 +27,21 @@ use super::read_set::{ReadSet, point};
 use super::reservation::LostRun;
 use super::service_safe_point::ServiceSafePoint;
 use super::snapshot::Snapshot;
+use super::wait::Waiting;
 use crate::ClientError;
 use crate::routing::core::Core;
 use crate::routing::pages::{KvPair, successor};
-use crate::validate::{checked_key, checked_limit, checked_value};
+use crate::validate::{
+    checked_expiry, checked_key, checked_limit, checked_ttl_ms, checked_value, ttl_millis,
+};
 
 /// Most keys that a transaction may write.
 const TRANSACTION_KEYS_MAX: usize = 1 << 20;
 /// Most bytes of keys and values that a transaction may write. The client buffers all of them until the commit; a store
 /// holds only a few requests at a time.
 const TRANSACTION_BYTES_MAX: usize = 256 << 20;
+/// Most entries that a transaction may append to logs.
+const APPENDS_MAX: usize = 10_000;
 
 /// A transaction. It reads the data committed before it began, and its own writes.
 ///
@@ -60,7 +68,8 @@ pub struct Transaction {
 #[derive(Default)]
 struct State {
     buffer: Buffer,
-    /// Empty unless it is serializable.
+    appends: Vec<Append>,
+    /// What a serializable transaction refreshes, and what any waits for.
     reads: ReadSet,
     /// Protects the snapshot from garbage collection if `lives_for` is set.
     kept: Option<ServiceSafePoint>,
@@ -69,6 +78,12 @@ struct State {
     lost: Vec<Bytes>,
     /// Once the commit of a repeated attempt has begun, what that attempt would reserve.
     run: Option<LostRun>,
+}
+
+impl State {
+    fn is_read_only(&self) -> bool {
+        self.buffer.len() == 0 && self.appends.is_empty()
+    }
 }
 
 impl Transaction {
@@ -85,7 +100,7 @@ impl Transaction {
         };
         Self {
             start_ts,
-            snapshot: Snapshot::new(core.clone(), start_ts),
+            snapshot: Snapshot::of_transaction(core.clone(), start_ts),
             begun,
             core,
             options,
@@ -104,7 +119,7 @@ impl Transaction {
         let reads_at = self.locks.get_or_insert_with(new).acquire_up_front(keys).await?;
         // The commit releases only locks on buffered keys, so buffer these even if they are never written.
         keys.iter().try_for_each(|key| self.lock(key.clone()))?;
-        self.snapshot = Snapshot::new(self.core.clone(), reads_at);
+        self.snapshot = Snapshot::of_transaction(self.core.clone(), reads_at);
         Ok(self)
     }
 
@@ -138,6 +153,20 @@ impl Transaction {
         let value = self.snapshot.get(key.clone()).await?;
         self.has_read([point(key)])?;
         Ok(value)
+    }
+
+    /// Returns when the value that `key` had before this transaction expires; `None` if it is absent, or does not.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub async fn deadline(
+        &self,
+        key: impl Into<Bytes>,
+    ) -> Result<Option<std::time::SystemTime>, ClientError> {
+        let key = checked_key(key)?;
+        let found = self.snapshot.get_with_deadline(key.clone()).await?;
+        self.has_read([point(key)])?;
+        Ok(found.and_then(|(_, deadline)| deadline))
     }
 
     /// Returns the value of a key that the transaction is about to write.
@@ -218,14 +247,11 @@ impl Transaction {
         }
     }
 
-    /// Adds `spans` to the read set of a serializable transaction. Called after the read, because only results that
+    /// Adds `spans` to the read set. Called after the read, because only results that
     /// reach the caller need validation.
     fn has_read(&self, spans: impl IntoIterator<Item = KeyRange>) -> Result<(), ClientError> {
-        if self.options.isolation == Isolation::Snapshot {
-            return Ok(());
-        }
         let mut state = self.state.lock();
-        if state.finished {
+        if state.finished && self.options.isolation == Isolation::Serializable {
             return Err(ClientError::Finished);
         }
         spans.into_iter().for_each(|span| state.reads.add(span));
@@ -316,9 +342,7 @@ impl Transaction {
             return Err(ClientError::Finished);
         }
         let rows = state.buffer.overlay(&part, rows, usize::MAX, reverse);
-        if self.options.isolation == Isolation::Serializable {
-            state.reads.add(part);
-        }
+        state.reads.add(part);
         Ok(rows)
     }
 
@@ -330,6 +354,79 @@ impl Transaction {
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), ClientError> {
         let (key, value) = (checked_key(key)?, checked_value(value)?);
         self.change(|buffer| buffer.put(key, value))
+    }
+
+    /// Writes a key that expires `ttl` after the commit, as if it were deleted then.
+    ///
+    /// # Errors
+    /// As [`Self::put`]; [`ClientError::Invalid`] if `ttl` is zero or over ten years.
+    pub fn put_with_ttl(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<(), ClientError> {
+        self.put_expiring(key, value, Expiry::After(ttl_millis(ttl)))
+    }
+
+    /// Writes a key with a time to live or a fixed deadline.
+    ///
+    /// # Errors
+    /// As [`Self::put_with_ttl`].
+    #[doc(hidden)]
+    pub fn put_expiring(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        expiry: Expiry,
+    ) -> Result<(), ClientError> {
+        let key = checked_key(key)?;
+        let value = checked_value(value)?;
+        let expiry = checked_expiry(expiry)?;
+        self.change(|buffer| buffer.put_expiring(key, value, expiry))
+    }
+
+    /// Appends `value` to the log whose keys start with `log`, such as a packed tuple. The entry's key is `log` followed
+    /// by its number as a tuple's integer. Entries are numbered 1, 2, 3 in commit order, and appends never conflict.
+    /// The transaction does not see its own. With a `ttl`, the entry expires.
+    ///
+    /// # Errors
+    /// As [`Self::put_with_ttl`]; [`ClientError::Invalid`] in a pessimistic transaction.
+    pub fn append(
+        &self,
+        log: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: Option<Duration>,
+    ) -> Result<LogEntry, ClientError> {
+        if self.options.mode == Mode::Pessimistic {
+            let why = "a pessimistic transaction cannot append; use an optimistic one".to_owned();
+            return Err(ClientError::Invalid { what: "append", why });
+        }
+        let log = checked_key(log)?;
+        let ttl_ms = ttl.map(ttl_millis).map(checked_ttl_ms).transpose()?;
+        let change = Change::of(change::Kind::Append(checked_value(value)?), ttl_ms);
+        let entry = LogEntry::default();
+        let mut state = self.state.lock();
+        if state.finished {
+            return Err(ClientError::Finished);
+        }
+        let count = state.appends.len() + 1;
+        crate::validate::check_at_most("transaction", count, APPENDS_MAX, "appends")?;
+        state.appends.push(Append { log, change, entry: entry.clone() });
+        Ok(entry)
+    }
+
+    /// Rolls the transaction back, and returns what waits for a change of the keys that it has read.
+    pub(crate) fn begin_wait(&self, futile_runs: u32) -> Result<Waiting, ClientError> {
+        let State { buffer, mut reads, .. } = self.finish()?;
+        drop(self.locks.as_ref().map(|locks| locks.release()));
+        // A pessimistic transaction reads these under their locks.
+        let is_pessimistic = self.options.mode == Mode::Pessimistic;
+        buffer
+            .locked_keys()
+            .filter(|_| is_pessimistic)
+            .for_each(|key| reads.add(point(key.clone())));
+        Waiting::new(reads.into_unguarded(|_| false), self.snapshot.ts(), futile_runs)
     }
 
     /// Writes the empty key, which [`Self::put`] rejects. TiKV's clients can write it, so a restore must be able to.
@@ -442,7 +539,10 @@ impl Transaction {
             self.rollback();
             return Err(error);
         }
-        let State { buffer, reads, kept, .. } = self.finish()?;
+        let State { buffer, appends, reads, kept, .. } = self.finish()?;
+        if !appends.is_empty() {
+            return Box::pin(self.commit_with_appends(buffer, appends, reads, limits)).await;
+        }
         let mutations = Arc::new(buffer.into_mutations());
         let outcome = self.commit_all(mutations.clone(), reads, kept, limits).await;
         if outcome.is_err() {
@@ -452,10 +552,39 @@ impl Transaction {
         outcome
     }
 
+    async fn commit_with_appends(
+        &self,
+        buffer: Buffer,
+        appends: Vec<Append>,
+        reads: ReadSet,
+        limits: Limits,
+    ) -> Result<Timestamp, ClientError> {
+        // The steps run under another start timestamp, and would wait for the locks that were taken up front.
+        drop(self.locks.as_ref().map(|locks| locks.release()));
+        let read = match self.options.isolation {
+            Isolation::Serializable => reads.into_unguarded(|_| false),
+            Isolation::Snapshot => Vec::new(),
+        };
+        let mutations = buffer.into_mutations();
+        self.note_run(read.iter().cloned(), &mutations);
+        let work = Work { mutations, appends, read, read_ts: self.snapshot.ts() };
+        appends::commit(&self.core, self.start_ts, limits, work).await
+    }
+
+    /// In a repeated attempt, notes what that would reserve after another conflict.
+    fn note_run(&self, read: impl Iterator<Item = KeyRange>, mutations: &[Mutation]) {
+        if self.core.first_run_ts != Timestamp::ZERO {
+            let spans = read.chain(mutations.iter().map(|it| point(it.key.clone()))).collect();
+            let ended = self.core.runtime.now();
+            let run = LostRun { spans, read_ts: self.snapshot.ts(), ended, is_read_only: false };
+            self.state.lock().run = Some(run);
+        }
+    }
+
     /// Fails if the transaction is old enough to span a rollback of all disks, and does.
     async fn check_history(&self, limits: Limits) -> Result<(), ClientError> {
         let age = self.core.runtime.now().saturating_sub(self.begun);
-        if age < history::CHECKED_AGE || self.state.lock().buffer.len() == 0 {
+        if age < history::CHECKED_AGE || self.state.lock().is_read_only() {
             return Ok(());
         }
         Box::pin(history::check(&self.core, limits, self.start_ts)).await
@@ -469,14 +598,12 @@ impl Transaction {
         limits: Limits,
     ) -> Result<Timestamp, ClientError> {
         let start_ts = self.start_ts;
-        let reads = self.to_refresh(reads, &mutations);
-        if self.core.first_run_ts != Timestamp::ZERO {
-            let read = reads.iter().map(|it| KeyRange::new(it.start.clone(), it.end.clone()));
-            let spans = read.chain(mutations.iter().map(|it| point(it.key.clone()))).collect();
-            let ended = self.core.runtime.now();
-            let run = LostRun { spans, read_ts: self.snapshot.ts(), ended, is_read_only: false };
-            self.state.lock().run = Some(run);
-        }
+        let mut reads = self.to_refresh(reads, &mutations);
+        self.add_expiring(&mut reads, &mutations);
+        self.note_run(
+            reads.iter().map(|it| KeyRange::new(it.start.clone(), it.end.clone())),
+            &mutations,
+        );
         self.progress.begin(mutations.len());
         let held = match &self.locks {
             Some(locks) if !mutations.is_empty() => {
@@ -535,6 +662,28 @@ impl Transaction {
         let from = self.snapshot.ts().get();
         let read = |KeyRange { start, end }| ReadSpan { start, end, from };
         spans.into_iter().map(read).collect()
+    }
+
+    /// Adds the keys of `mutations` whose values were read and expire. No lock keeps a value from expiring before the
+    /// commit, but a refresh notices that.
+    fn add_expiring(&self, reads: &mut Vec<ReadSpan>, mutations: &[Mutation]) {
+        let seen = self.snapshot.expiring.as_ref().map(|it| std::mem::take(&mut *it.lock()));
+        let seen: SpanSet =
+            seen.unwrap_or_default().into_unguarded(|_| false).into_iter().collect();
+        let locks = self.locks.as_ref();
+        let known = reads.len();
+        for key in
+            mutations.iter().map(|it| &it.key).filter(|_| !mutant!("expiring-key-unrefreshed"))
+        {
+            if seen.contains(key) || locks.is_some_and(|locks| locks.expires(key)) {
+                let from =
+                    locks.and_then(|it| it.newer_commit_ts(key)).unwrap_or(self.snapshot.ts());
+                reads.push(ReadSpan { start: key.clone(), end: successor(key), from: from.get() });
+            }
+        }
+        if reads.len() > known {
+            reads.sort_by(|one, other| one.start.cmp(&other.start));
+        }
     }
 
     /// Discards all writes and releases any locks in the background. Dropping the transaction does the same.

@@ -29,7 +29,20 @@ pub(super) struct Window {
 }
 
 fn bytes_of(order: &Order, value: &Option<Bytes>) -> usize {
-    CHANGE_OVERHEAD + order.2.len() + value.as_ref().map_or(0, Bytes::len)
+    CHANGE_OVERHEAD + order.2.len() + value.as_ref().map_or(0, |it| it.len() - DEADLINE_BYTES)
+}
+
+/// A value is sorted with its deadline at its end.
+const DEADLINE_BYTES: usize = size_of::<u64>();
+
+fn with_deadline(value: &[u8], deadline_ms: u64) -> Bytes {
+    [value, &deadline_ms.to_be_bytes()].concat().into()
+}
+
+fn without_deadline(mut sorted: Bytes) -> (Bytes, u64) {
+    let deadline_ms = sorted.last_chunk().copied().map_or(0, u64::from_be_bytes);
+    sorted.truncate(sorted.len().saturating_sub(DEADLINE_BYTES));
+    (sorted, deadline_ms)
 }
 
 fn is_before(order: &Order, cut: &Option<Order>) -> bool {
@@ -60,7 +73,7 @@ impl Window {
 
     /// Adds a change. Adding it again has no effect on the result.
     pub(super) fn add(&mut self, change: wire::Change) {
-        let wire::Change { key, value, deleted, start_ts, commit_ts, .. } = change;
+        let wire::Change { key, value, deleted, start_ts, commit_ts, deadline_ms, .. } = change;
         let position = Position::after(Timestamp(commit_ts), Timestamp(start_ts), key.clone());
         // Copied, because a slice would keep its whole response in memory.
         let order = (commit_ts, start_ts, Bytes::copy_from_slice(&key));
@@ -68,7 +81,7 @@ impl Window {
             && is_before(&order, &self.cut)
             && !self.changes.contains_key(&order)
         {
-            let value = (!deleted).then(|| Bytes::copy_from_slice(&value));
+            let value = (!deleted).then(|| with_deadline(&value, deadline_ms));
             self.bytes += bytes_of(&order, &value);
             self.changes.insert(order, value);
         }
@@ -168,8 +181,17 @@ impl Sorted {
                 Some(_) => Position::after(Timestamp(commit_ts), Timestamp(start_ts), key.clone()),
             };
             let last = next.is_none_or(|next| (next.0, next.1) != (commit_ts, start_ts));
-            let (deleted, value) = (value.is_none(), value.unwrap_or_default());
-            changes.push(wire::Change { key, value, deleted, start_ts, commit_ts, last });
+            let deleted = value.is_none();
+            let (value, deadline_ms) = value.map(without_deadline).unwrap_or_default();
+            changes.push(wire::Change {
+                key,
+                value,
+                deleted,
+                start_ts,
+                commit_ts,
+                last,
+                deadline_ms,
+            });
             let is_whole = self.reached.within.is_none();
             let is_at_cut = next.zip(self.cut.as_ref());
             if next.is_none() || is_at_cut.is_some_and(|(a, b)| a == b || (is_whole && a.0 == b.0))
@@ -201,6 +223,7 @@ mod tests {
                     key: vec![key].into(),
                     deleted: key == 2,
                     last: key == keys,
+                    deadline_ms: if key == 3 { 77 } else { 0 },
                     // One value is larger than a read buffer.
                     value: vec![
                         key;

@@ -93,8 +93,9 @@ pub(crate) fn wire_spans(spans: &SpanSet) -> Vec<wire::Span> {
     spans.spans().iter().cloned().map(Into::into).collect()
 }
 
-fn wire_change(change: Change) -> wire::Change {
+fn wire_change((change, deadline): (Change, Option<Timestamp>)) -> wire::Change {
     wire::Change {
+        deadline_ms: deadline.map_or(0, Timestamp::physical_ms),
         key: change.key,
         deleted: change.value.is_none(),
         value: change.value.unwrap_or_default(),

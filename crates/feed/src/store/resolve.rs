@@ -296,7 +296,7 @@ fn read_changes(
             changes.truncate(whole);
             return Ok((changes, ts.prev()));
         }
-        changes.push(wire_change(change));
+        changes.push(wire_change((change, cribwork_mvcc::deadline_of(record))));
     }
     Ok((changes, to))
 }

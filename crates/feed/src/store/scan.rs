@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cribwork_engine::EngineSnapshot;
 use cribwork_engine::summary::{Search, Sought};
 use cribwork_kv::maintenance::UncachedView;
-use cribwork_mvcc::{Change, ChangeScan, scan_changes_in};
+use cribwork_mvcc::{ChangeScan, DatedChange, scan_changes_in};
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_rpc::ServerError;
 use cribwork_rpc::feed_error::FeedError;
@@ -65,7 +65,7 @@ impl ChangeSource {
 fn read_page(
     snapshot: &dyn EngineSnapshot,
     scan: &ChangeScan,
-) -> Result<(Vec<Change>, Option<Bytes>), ServerError> {
+) -> Result<(Vec<DatedChange>, Option<Bytes>), ServerError> {
     let search = Search { sought: Sought::Commits, after: scan.from.get(), up_to: scan.to.get() };
     let found = snapshot.search(Cf::Write, &scan.span, search)?;
     let (changes, next) = scan_changes_in(&UncachedView(snapshot), scan, &found.spans)?;
@@ -110,7 +110,7 @@ mod tests {
             let mut keys = Vec::new();
             loop {
                 let (changes, next) = read_page(&*snapshot, &scan).unwrap();
-                keys.extend(changes.into_iter().map(|change| change.key));
+                keys.extend(changes.into_iter().map(|(change, _)| change.key));
                 let Some(next) = next else { break };
                 scan.span.start = next;
             }

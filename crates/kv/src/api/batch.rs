@@ -27,7 +27,9 @@ use cribwork_types::{BoxFuture, RangeId, Timestamp, mutant};
 
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::Call;
-use crate::request::carried::{CheckRequest, ReserveRequest, checked_keys};
+use crate::request::carried::{
+    CheckRequest, ReserveRequest, WaitRequest, checked_keys, has_waiter,
+};
 use crate::request::checks::unsupported;
 use crate::request::failure::Failure;
 use crate::request::keyspace::show;
@@ -43,6 +45,7 @@ use crate::scheduler::commit_wait::keys_of;
 use crate::scheduler::disk_reads::StepKind;
 use crate::scheduler::keyspaces::needs_no_list;
 use crate::trace::{Begun, StageTimes};
+use cribwork_proto::kvrpcpb::BatchGetRequest;
 
 /// Bytes that one message may read inline. Further reads run as ordinary commands, which yield to other tasks.
 const INLINE_BYTES_MAX: usize = 1 << 20;
@@ -229,7 +232,9 @@ impl<'c> Dispatcher<'c> {
                 if let Ok(step) = &step {
                     let bytes = step.response.weight();
                     self.inline_bytes += bytes;
-                    if step.next.is_some() || !scheduler.admission.responses().admits(bytes, bytes)
+                    if step.next.is_some()
+                        || request.needs_time(&step.response)
+                        || !scheduler.admission.responses().admits(bytes, bytes)
                     {
                         return None;
                     }
@@ -314,12 +319,31 @@ impl<'c> Dispatcher<'c> {
         }))
     }
 
+    /// A poll only waits, and reads no key. So it is not admitted, and does not count as a slow request.
+    fn poll(&mut self, request: BatchGetRequest, done: impl FnOnce(SizedReply)) -> Option<Run> {
+        let (scheduler, dialect) = (self.scheduler.clone(), self.origin.dialect);
+        let reply = move |outcome| sized_reply::<WaitRequest>(outcome, dialect, Reply::BatchGet);
+        if self.room == 0 {
+            done(reply(Err(scheduler.busy("too many commands are in flight on this stream"))));
+            return None;
+        }
+        self.room -= 1;
+        let poll = *request.poll.unwrap_or_default();
+        Some(Box::pin(
+            async move { reply(Ok(crate::commands::wait::poll(&scheduler, poll).await)) },
+        ))
+    }
+
     /// Starts one command: passes its response to `done`, or returns the future that runs it.
     pub(crate) fn start(&mut self, cmd: Cmd, done: impl FnOnce(SizedReply)) -> Option<Run> {
         match cmd {
             Cmd::RawGet(request) => self.read(request, Reply::RawGet, done),
             Cmd::Get(request) => self.read(request, Reply::Get, done),
             Cmd::RawBatchGet(request) => self.read(request, Reply::RawBatchGet, done),
+            Cmd::BatchGet(request) if request.poll.is_some() => self.poll(request, done),
+            Cmd::BatchGet(request) if has_waiter(&request) => {
+                self.run(WaitRequest(request), Reply::BatchGet, done)
+            }
             Cmd::BatchGet(request) if request.check.is_some() && !fires("older-store", 12) => {
                 self.read(CheckRequest(request), Reply::BatchGet, done)
             }

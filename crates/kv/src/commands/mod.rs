@@ -32,3 +32,4 @@ mod txn_read;
 mod txn_records;
 mod txn_status;
 mod txn_write;
+pub(crate) mod wait;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use cribwork_mvcc::one_shot::{Condition, OneShot, Outcome, Protocol, Reason};
 use cribwork_mvcc::{Conflict, ConflictReason, KeyError, LockInfo, MvccError};
 use cribwork_proto::kvrpcpb::PrewriteResponse;
-use cribwork_types::{FeatureLevel, RangeId, mutant};
+use cribwork_types::{RangeId, mutant};
 
 use crate::commands::foreign_locks::refuse_foreign;
 use crate::commands::reserve::{give_way_to_older, yield_to_older};
@@ -82,17 +82,6 @@ impl Patience {
     }
 }
 
-/// Refuses the request until every node can serve it. A retry could otherwise be refused after a change of leader.
-fn check_level(level: FeatureLevel, needed: FeatureLevel) -> Result<(), Failure> {
-    match level >= needed {
-        true => Ok(()),
-        false => Err(Failure::Refused(format!(
-            "one-shot transactions need feature level {needed}, and the cluster has {level}: \
-             upgrade all nodes, and turn hold_features off"
-        ))),
-    }
-}
-
 fn lock_rule(snapshot: &RangeSnapshot<'_>, part: &Part) -> Result<(), Failure> {
     refuse_foreign(snapshot, &part.origin, Kind::OneShot, part.keys(), part.txn.start_ts)
 }
@@ -157,16 +146,16 @@ async fn decide(
             Outcome::Committed { commit_ts, states } => {
                 return Ok(PrewriteResponse {
                     one_pc_commit_ts: commit_ts.get(),
-                    ..passed(states)
+                    ..passed(states, None)
                 });
             }
-            Outcome::Prewritten { min_commit_ts, states } => {
+            Outcome::Prewritten { min_commit_ts, commit_before, states } => {
                 return Ok(PrewriteResponse {
                     min_commit_ts: min_commit_ts.get(),
-                    ..passed(states)
+                    ..passed(states, commit_before)
                 });
             }
-            Outcome::NoReceipt => return Ok(passed(Vec::new())),
+            Outcome::NoReceipt => return Ok(passed(Vec::new(), None)),
             Outcome::Failed(step, reason) => {
                 count_failure(scheduler, &part, step, &reason);
                 return Ok(failed(step, reason));
@@ -211,11 +200,9 @@ impl Command for OneShotRequest {
         let bytes = self.weight();
         let read_ts = self.read_ts();
         let gives_way = self.0.one_shot.as_ref().is_some_and(|part| part.gives_way);
+        let (needed, what) = self.needed_level();
         let (mut txn, own_reads) = self.take_transaction()?;
-        let unknown =
-            || scheduler.busy("the store has not learned the cluster's feature level yet");
-        let needed = read_ts.map_or(FeatureLevel::ONE_SHOT, |_| FeatureLevel::SAFEGUARDS);
-        check_level(scheduler.multi.features().ok_or_else(unknown)?, needed)?;
+        scheduler.require_level(needed, what)?;
         // The transaction commits above its start, so the oracle must have issued that.
         scheduler.check_commit_ts(txn.start_ts).await?;
         if let Protocol::Async { ttl_ms, .. } | Protocol::TwoPhase { ttl_ms, .. } =
@@ -248,7 +235,13 @@ impl Command for OneShotRequest {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use cribwork_types::FeatureLevel;
+
+    use crate::request::checks;
+
+    fn check_level(level: FeatureLevel, needed: FeatureLevel) -> Result<(), super::Failure> {
+        checks::level(level, needed, "one-shot transactions")
+    }
 
     #[test]
     fn a_cluster_with_older_nodes_is_told_to_upgrade() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cribwork_mvcc::{
     Find, KeyError, LockInfo, LockedKey, MvccError, PessimisticLockOutcome, PessimisticLockParams,
-    ReadView, pessimistic_lock, pessimistic_rollback,
+    ReadView, pessimistic_lock, pessimistic_lock_expiring, pessimistic_rollback,
 };
 use cribwork_proto::kvrpcpb::{
     self, Assertion, Context, Op, PessimisticLockKeyResult, PessimisticLockKeyResultType,
@@ -106,7 +106,7 @@ fn lock_response(params: &PessimisticLockParams, keys: Vec<LockedKey>) -> Pessim
             value: key.value.unwrap_or_default(),
             existence: key.exists,
             locked_with_conflict_ts: key.conflict_ts.unwrap_or_default().get(),
-            skip_resolving_lock: false,
+            ..Default::default()
         };
         response.results = keys.into_iter().map(result).collect();
         return response;
@@ -164,7 +164,8 @@ fn force_as_tikv(
 
 /// The result of one attempt to lock the keys.
 enum Attempt {
-    Taken(Vec<LockedKey>),
+    /// With the indices of the keys whose values have a deadline.
+    Taken(Vec<LockedKey>, Vec<usize>),
     /// Another transaction holds this lock, or is older, has waited for it and is about to take it. There is no waiter
     /// if too many requests wait.
     Locked(Box<LockInfo>, Option<Waiter>),
@@ -193,15 +194,15 @@ async fn try_lock(
         }
         refuse_foreign(snapshot, origin, Kind::PessimisticLock, keys, params.start_ts)?;
         let outcome = match params.with_conflict && origin.dialect.is_tikv() {
-            true => force_as_tikv(&snapshot.view, params),
-            false => pessimistic_lock(&snapshot.view, params),
+            true => force_as_tikv(&snapshot.view, params).map(|outcome| (outcome, Vec::new())),
+            false => pessimistic_lock_expiring(&snapshot.view, params),
         };
         // The evaluation runs again after a cache miss, and still needs `wake_up` then.
         if let Err(error @ MvccError::View(_)) = outcome {
             return Err(error.into());
         }
         // A request that writes no new lock overtakes no waiter.
-        if outcome.as_ref().is_ok_and(|outcome| !outcome.batch.is_empty()) {
+        if outcome.as_ref().is_ok_and(|(outcome, _)| !outcome.batch.is_empty()) {
             let locks = params.keys.iter().map(|(key, _)| params.wanted(key));
             if let Some((lock, waiter)) = scheduler.lock_waits.yield_to_older(range, locks) {
                 return Ok(blocked(Box::new(lock), waiter));
@@ -209,7 +210,9 @@ async fn try_lock(
         }
         let _passed_on = wake_up.take();
         match outcome {
-            Ok(outcome) => Ok((outcome.batch, (Attempt::Taken(outcome.keys), plan))),
+            Ok((outcome, expiring)) => {
+                Ok((outcome.batch, (Attempt::Taken(outcome.keys, expiring), plan)))
+            }
             Err(MvccError::Key(error)) => match *error {
                 // Enqueued under the latch, so that the release of the lock cannot be missed.
                 KeyError::Locked(lock) => {
@@ -262,18 +265,22 @@ async fn acquire(
     origin: &Origin,
     holds_locks: bool,
     until: Duration,
-) -> Result<Vec<LockedKey>, Failure> {
+) -> Result<PessimisticLockResponse, Failure> {
     let (mut wake_up, mut waits_since) = (None, None);
     loop {
         match try_lock(scheduler, context, params, origin, wake_up).await? {
-            (Attempt::Taken(keys), parked) => {
+            (Attempt::Taken(keys, expiring), parked) => {
                 if let Some(parked) = parked {
                     let is_contended =
                         waits_since.is_some() || keys.iter().any(|key| key.conflict_ts.is_some());
                     let delay = if is_contended { PARK_LONG } else { PARK_SHORT };
                     replicate_later(scheduler, context, parked, delay);
                 }
-                return Ok(keys);
+                let mut response = lock_response(params, keys);
+                for index in expiring {
+                    response.results.get_mut(index).into_iter().for_each(|it| it.expires = true);
+                }
+                return Ok(response);
             }
             // A wait that times out is followed by a last attempt, because the lock may have changed hands.
             (Attempt::Locked(lock, Some(waiter)), _) if scheduler.runtime.now() < until => {
@@ -324,10 +331,10 @@ impl Command for PessimisticLockRequest {
         // After the checks, which may have advanced the clock.
         params.lock_ttl_ms = scheduler.capped_ttl_ms(params.start_ts, params.lock_ttl_ms);
         match acquire(scheduler, context.as_ref(), &params, origin, holds_locks, until).await {
-            Ok(keys) => {
+            Ok(response) => {
                 let sender = origin.requester.sender.name();
                 scheduler.owners.record(params.start_ts, params.lock_ttl_ms, sender);
-                Ok(lock_response(&params, keys))
+                Ok(response)
             }
             Err(Failure::Key(error)) if params.with_conflict && origin.dialect.is_tikv() => {
                 Ok(forced_failure(&params, *error))

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use cribwork_proto::kvrpcpb;
+use cribwork_types::{Timestamp, mutant};
 
 use crate::commands::blocked_read::BlockedRead;
 use crate::concurrency::max_ts::ReadSet;
@@ -22,6 +23,14 @@ use crate::trace::Stage;
 
 /// A request whose response may be large.
 pub(crate) trait Read: Call {
+    /// See [`PointRead::needs_time`].
+    fn needs_time(&self, _: &Self::Response) -> bool {
+        false
+    }
+
+    /// Changes the read timestamp, if it has one.
+    fn set_ts(&mut self, _: Timestamp) {}
+
     /// Reads the response, and accounts for each part of it. May be called twice.
     fn collect(
         &self,
@@ -29,6 +38,22 @@ pub(crate) trait Read: Call {
         origin: &Origin,
         allowance: &mut Allowance<'_>,
     ) -> impl Future<Output = Result<Self::Response, Failure>> + Send;
+}
+
+/// Reads once, or again at a new timestamp if the response depends on the time.
+async fn read<R: Read>(
+    scheduler: &Scheduler,
+    mut request: R,
+    origin: &Origin,
+) -> Result<R::Response, Failure> {
+    loop {
+        let response = within_budget(scheduler, &request, origin).await?;
+        if !request.needs_time(&response) || mutant!("newest-read-ignores-expiry") {
+            return Ok(response);
+        }
+        drop(response);
+        request.set_ts(Box::pin(scheduler.new_timestamp()).await?);
+    }
 }
 
 /// Reads at once if the budget allows it. Otherwise waits for memory and reads again.
@@ -53,6 +78,14 @@ async fn within_budget<R: Read>(
 }
 
 impl<R: PointRead> Read for R {
+    fn needs_time(&self, response: &R::Response) -> bool {
+        PointRead::needs_time(self, response)
+    }
+
+    fn set_ts(&mut self, ts: Timestamp) {
+        PointRead::set_ts(self, ts);
+    }
+
     async fn collect(
         &self,
         scheduler: &Scheduler,
@@ -112,7 +145,7 @@ macro_rules! reads {
             const COVERING: Option<Covering<Self>> = $covering;
 
             async fn run(self, scheduler: &Arc<Scheduler>, origin: &Origin) -> Result<Self::Response, Failure> {
-                within_budget(scheduler, &self, origin).await
+                read(scheduler, self, origin).await
             }
         }
     )*};

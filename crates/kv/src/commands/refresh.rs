@@ -21,7 +21,7 @@ use bytes::Bytes;
 use cribwork_mvcc::{ReadOptions, ReadSpan, RefreshOutcome, refresh};
 use cribwork_proto::cribwork::txn::{self, RefreshRequest, RefreshResponse};
 use cribwork_proto::errorpb;
-use cribwork_proto::kvrpcpb::{BatchGetResponse, Context, KeyError, KvPair};
+use cribwork_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, Context, KeyError, KvPair};
 use cribwork_proto::read_check::{Checked, from_wire};
 use cribwork_router::LoadSample;
 use cribwork_types::{KeyRange, Timestamp};
@@ -95,22 +95,22 @@ impl Command for RefreshRequest {
     }
 }
 
-impl CheckRequest {
-    fn reads(&self) -> Result<Vec<ReadSpan>, Failure> {
-        let Some(check) = &self.0.check else { return Ok(Vec::new()) };
-        checks::count(check.keys.len() + check.spans.len())?;
-        let spans =
-            check.keys.iter().map(KeyRange::single).chain(check.spans.iter().map(from_wire));
-        spans.map(|keys| read_span(keys, check.read_ts, self.ts())).collect()
-    }
+/// The keys and spans that the check of `request` names.
+pub(super) fn reads_of(request: &BatchGetRequest) -> Result<Vec<ReadSpan>, Failure> {
+    let Some(check) = &request.check else { return Ok(Vec::new()) };
+    checks::count(check.keys.len() + check.spans.len())?;
+    let spans = check.keys.iter().map(KeyRange::single).chain(check.spans.iter().map(from_wire));
+    spans.map(|keys| read_span(keys, check.read_ts, Timestamp(request.version))).collect()
+}
 
+impl CheckRequest {
     fn check<'c>(&self, reads: &'c [ReadSpan]) -> Check<'c> {
         Check { reads, start_ts: self.txn_ts().unwrap_or_default(), to: self.ts() }
     }
 }
 
 /// The response to a check that has found no change, and these locks.
-fn checked(locks: Vec<KeyError>) -> BatchGetResponse {
+pub(super) fn checked(locks: Vec<KeyError>) -> BatchGetResponse {
     let pair = |error: KeyError| {
         let key = error.locked.as_ref().map(|lock| lock.key.clone()).unwrap_or_default();
         KvPair { key, error: Some(Box::new(error)), ..Default::default() }
@@ -125,7 +125,7 @@ impl Command for CheckRequest {
         scheduler: &Arc<Scheduler>,
         _: &Origin,
     ) -> Result<BatchGetResponse, Failure> {
-        let reads = self.reads()?;
+        let reads = reads_of(&self.0)?;
         let check = self.check(&reads);
         let target = scheduler.target(self.context())?;
         scheduler.check_written_ts(check.to).await?;
@@ -170,7 +170,7 @@ impl PointRead for CheckRequest {
         _: u64,
         _: usize,
     ) -> Result<Step<BatchGetResponse>, Failure> {
-        let reads = self.reads()?;
+        let reads = reads_of(&self.0)?;
         let check = self.check(&reads);
         check.require_history(snapshot)?;
         let is_unchanged = match refresh(&snapshot.view, &check.params(&ReadOptions::default())) {

@@ -1,7 +1,9 @@
 //! Snapshot reads of transactions.
 
 use bytes::Bytes;
-use cribwork_mvcc::{KeySpan, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks};
+use cribwork_mvcc::{
+    Dated, FoundVersion, KeySpan, ReadItem, ReadOptions, Reader, ScanOptions, scan_locks,
+};
 use cribwork_proto::kvrpcpb::{
     BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, IsolationLevel, KeyError,
     KvPair, LockInfo, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
@@ -63,9 +65,20 @@ fn check_versions_kept(
     snapshot.destroyed.check_keys(keys, ts)
 }
 
-fn pair(item: ReadItem) -> KvPair {
+/// A deadline on the wire.
+fn millis(deadline: Option<Timestamp>) -> u64 {
+    deadline.map_or(0, Timestamp::physical_ms)
+}
+
+fn has_deadlines(pairs: &[KvPair]) -> bool {
+    pairs.iter().any(|pair| pair.deadline_ms != 0)
+}
+
+fn pair((item, deadline): Dated) -> KvPair {
     match item {
-        ReadItem::Pair(key, value) => KvPair { key, value, ..Default::default() },
+        ReadItem::Pair(key, value) => {
+            KvPair { key, value, deadline_ms: millis(deadline), ..Default::default() }
+        }
         ReadItem::Locked(lock) => {
             let key = lock.key.clone();
             let error = KeyError { locked: Some(lock_info(*lock)), ..Default::default() };
@@ -98,14 +111,15 @@ fn versions(
             return Ok((pairs, done));
         }
         let key = key.clone();
-        match reader.get_version(&key, ts, options).map_err(Failure::from) {
+        match reader.find(&key, ts, options).map_err(Failure::from) {
             Ok(None) => {}
-            Ok(Some((value, commit_ts))) => {
+            Ok(Some(FoundVersion { value, commit_ts, deadline })) => {
                 bytes += key.len() + value.len();
                 if matches!(limit, StepLimit::Budget(budget) if bytes > budget) {
                     return Ok((pairs, done));
                 }
-                pairs.push(KvPair { key, value, commit_ts: commit_ts.get(), ..Default::default() });
+                let found = pair((ReadItem::Pair(key, value), deadline));
+                pairs.push(KvPair { commit_ts: commit_ts.get(), ..found });
             }
             Err(Failure::Key(error)) => {
                 pairs.push(KvPair { key, error: Some(error), ..Default::default() });
@@ -133,6 +147,14 @@ impl PointRead for GetRequest {
         self.need_commit_ts
     }
 
+    fn needs_time(&self, response: &GetResponse) -> bool {
+        self.ts() == Timestamp::MAX && response.deadline_ms != 0
+    }
+
+    fn set_ts(&mut self, ts: Timestamp) {
+        self.version = ts.get();
+    }
+
     fn locks(outcome: &Result<GetResponse, Failure>) -> Vec<&LockInfo> {
         match outcome {
             Err(Failure::Key(error)) => error.locked.iter().collect(),
@@ -152,11 +174,18 @@ impl PointRead for GetRequest {
         check_versions_kept(snapshot, self.keys(), self.ts())?;
         let view = isolated(snapshot, self.context())?;
         let options = hints.options(self.context(), self.need_commit_ts);
-        let found = hints.reader(&view).get_version(&self.key, self.ts(), &options)?;
+        let found = hints.reader(&view).find(&self.key, self.ts(), &options)?;
         let not_found = found.is_none();
-        let (value, commit_ts) = found.unwrap_or_default();
+        let FoundVersion { value, commit_ts, deadline } = found.unwrap_or_default();
+        let deadline_ms = millis(deadline);
         let commit_ts = if self.need_commit_ts { commit_ts.get() } else { 0 };
-        Ok(Step::all(GetResponse { value, not_found, commit_ts, ..Default::default() }))
+        Ok(Step::all(GetResponse {
+            value,
+            not_found,
+            commit_ts,
+            deadline_ms,
+            ..Default::default()
+        }))
     }
 }
 
@@ -179,6 +208,14 @@ impl PointRead for BatchGetRequest {
 
     fn needs_commit_ts(&self) -> bool {
         self.need_commit_ts
+    }
+
+    fn needs_time(&self, response: &BatchGetResponse) -> bool {
+        self.ts() == Timestamp::MAX && has_deadlines(&response.pairs)
+    }
+
+    fn set_ts(&mut self, ts: Timestamp) {
+        self.version = ts.get();
     }
 
     fn locks(outcome: &Result<BatchGetResponse, Failure>) -> Vec<&LockInfo> {
@@ -209,7 +246,7 @@ impl PointRead for BatchGetRequest {
             true => versions(&reader, keys, self.ts(), &options, limit)?,
             false => {
                 let (items, done) =
-                    reader.batch_get_within(keys, self.ts(), &options, STEP_BYTES)?;
+                    reader.batch_get_dated(keys, self.ts(), &options, STEP_BYTES)?;
                 (items.into_iter().map(pair).collect(), done)
             }
         };
@@ -270,7 +307,7 @@ async fn scan(
             view.sees_locks = !scheduler.disk.step(StepKind::Scan, first).await?.is_empty();
         }
         let scan = ScanOptions { ts, limit, key_only, reverse };
-        let read = || hints.reader(&view).scan_within(&span, &scan, &options, STEP_BYTES);
+        let read = || hints.reader(&view).scan_dated(&span, &scan, &options, STEP_BYTES);
         let items = scheduler.disk.step(StepKind::Scan, read).await?;
         let mut rows: Vec<KvPair> = items.into_iter().map(pair).collect();
         pages.advance(&rows);
@@ -291,6 +328,14 @@ async fn scan(
 }
 
 impl Read for ScanRequest {
+    fn needs_time(&self, response: &ScanResponse) -> bool {
+        Timestamp(self.version) == Timestamp::MAX && has_deadlines(&response.pairs)
+    }
+
+    fn set_ts(&mut self, ts: Timestamp) {
+        self.version = ts.get();
+    }
+
     async fn collect(
         &self,
         scheduler: &Scheduler,

@@ -1,11 +1,11 @@
 //! Transactional writes: prewrite, rollback, TTL heartbeat and `DeleteRange`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use cribwork_mvcc::{
     Assertion, AssertionLevel, CommitMode, KeyCheck, KeySpan, PrewriteMutation, PrewriteOp,
-    PrewriteOutcome, PrewriteParams, destroy_range, heartbeat, prewrite_bounded, rollback,
+    PrewriteOutcome, PrewriteParams, destroy_range, heartbeat, prewrite_expiring, rollback,
 };
 use cribwork_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use cribwork_proto::kvrpcpb::write_conflict::Reason;
@@ -14,6 +14,8 @@ use cribwork_proto::kvrpcpb::{
     DeleteRangeResponse, Mutation, Op, PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest,
     TxnHeartBeatResponse,
 };
+use cribwork_types::FeatureLevel;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::RECORD_GONE;
 use cribwork_types::mutant;
 use cribwork_types::redact::Shown;
@@ -51,6 +53,15 @@ fn check_prewrite(request: &PrewriteRequest) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// The expiries of the mutations that have one, by key.
+fn expiries(request: &PrewriteRequest) -> Result<BTreeMap<bytes::Bytes, Expiry>, Failure> {
+    let expiring = request.mutations.iter().filter_map(|it| {
+        let expiry = Expiry::of_fields(it.ttl_ms, it.deadline_ms)?.checked();
+        Some(expiry.map(|expiry| (it.key.clone(), expiry)).map_err(Failure::Refused))
+    });
+    expiring.collect()
 }
 
 /// How each mutation is checked. `for_update_ts` alone says whether the transaction is pessimistic: client-go lists
@@ -199,6 +210,13 @@ impl Command for PrewriteRequest {
         let context = self.context.take();
         let options = CommitOptions::of(&self);
         let reads = Reads::of(self.reads.as_deref());
+        let expiries = expiries(&self)?;
+        if !expiries.is_empty() {
+            scheduler.require_level(FeatureLevel::APPLICATIONS, "expiring values")?;
+        }
+        if self.assertion_level == cribwork_proto::one_shot::WITH_EXPIRY {
+            self.assertion_level = 0;
+        }
         let mut params = prewrite_params(self)?;
         scheduler.check_written_ts(params.start_ts).await?;
         scheduler.check_commit_ts(params.min_commit_ts).await?;
@@ -212,7 +230,7 @@ impl Command for PrewriteRequest {
             let keys = params.mutations.iter().map(|mutation| &mutation.key);
             yield_to_older(scheduler, context, origin, params.start_ts, keys).await?;
         }
-        let prewrite = Prewrite { scheduler, context, origin };
+        let prewrite = Prewrite { scheduler, context, origin, expiries: &expiries };
         let in_one_round = match reads.filter(|_| params.mode == CommitMode::TwoPhase) {
             Some(reads) => Box::pin(prewrite.in_one_round(params.clone(), &reads)).await?,
             None => None,
@@ -243,6 +261,7 @@ struct Prewrite<'p> {
     scheduler: &'p Arc<Scheduler>,
     context: Option<&'p Context>,
     origin: &'p Origin,
+    expiries: &'p BTreeMap<bytes::Bytes, Expiry>,
 }
 
 /// The result of an evaluation, once its batch is applied.
@@ -281,7 +300,7 @@ impl Prewrite<'_> {
         params: &mut PrewriteParams,
         options: &CommitOptions,
     ) -> Result<Evaluated<Prewritten>, Failure> {
-        let Self { scheduler, context, origin } = *self;
+        let Self { scheduler, context, origin, expiries } = *self;
         let keys = params.mutations.iter().map(|mutation| &mutation.key);
         let locking = match params.mode {
             CommitMode::TwoPhase => txn_keys(keys),
@@ -304,7 +323,8 @@ impl Prewrite<'_> {
                 scheduler.check_room(snapshot.range, context)?;
             }
             options.apply(params, snapshot.commit_ts);
-            let outcome = prewrite_bounded(&snapshot.view, params, options.max_commit_ts)?;
+            let outcome =
+                prewrite_expiring(&snapshot.view, params, options.max_commit_ts, expiries)?;
             let commits_at = match &outcome {
                 PrewriteOutcome::Done { batch, committed, .. } => {
                     committed.filter(|_| !batch.is_empty())

@@ -69,6 +69,12 @@ carried! {
     CheckRequest as Refresh;
     /// A batch get whose field `reservation` is set.
     ReserveRequest as Reserve;
+    /// A batch get whose `check` has a waiter.
+    WaitRequest as Wait;
+}
+
+pub(crate) fn has_waiter(request: &BatchGetRequest) -> bool {
+    request.check.as_ref().is_some_and(|check| check.waiter.is_some())
 }
 
 /// The single keys that the check of `request` names.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use cribwork_mvcc::raw::raw_cf;
 use cribwork_proto::kvrpcpb::{self, Context};
+use cribwork_types::FeatureLevel;
 use cribwork_types::limits::{BATCH_KEYS_MAX, KEY_BYTES_MAX, SCAN_LIMIT_MAX, VALUE_BYTES_MAX};
 use cribwork_types::{Cf, ClusterId};
 
@@ -96,5 +97,16 @@ pub(crate) fn scan_limit(limit: u32) -> Result<usize, Failure> {
     match limit {
         0..=SCAN_LIMIT_MAX => Ok(limit as usize),
         _ => refused(format!("a scan limit of {limit}, at most {SCAN_LIMIT_MAX} is allowed")),
+    }
+}
+
+/// Refuses `what` unless the cluster's `level` is at least the `needed` one.
+pub(crate) fn level(level: FeatureLevel, needed: FeatureLevel, what: &str) -> Result<(), Failure> {
+    match level >= needed {
+        true => Ok(()),
+        false => Err(Failure::Refused(format!(
+            "{what} need feature level {needed}, and the cluster has {level}: \
+             upgrade all nodes, and turn hold_features off"
+        ))),
     }
 }

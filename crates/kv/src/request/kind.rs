@@ -39,6 +39,7 @@ kinds! {
     ResolveLock = "kv_resolve_lock",
     Refresh = "refresh",
     Reserve = "reserve",
+    Wait = "wait",
     Traces = "traces",
     DeleteRange = "kv_delete_range",
     UnsafeDestroyRange = "unsafe_destroy_range",
@@ -68,6 +69,7 @@ impl Kind {
                 | Self::ScanLock
                 | Self::Refresh
                 | Self::Reserve
+                | Self::Wait
                 | Self::Traces
                 | Self::RawGet
                 | Self::RawBatchGet

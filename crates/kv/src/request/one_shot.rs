@@ -10,10 +10,13 @@ use cribwork_mvcc::one_shot::{
 use cribwork_proto::cribwork::steps::{self, change, condition, failure};
 use cribwork_proto::keyspace::{Field, Keyed};
 use cribwork_proto::kvrpcpb::{self, Context, PrewriteRequest, PrewriteResponse};
+use cribwork_types::expiry::Expiry;
 use cribwork_types::keyspace::Mode;
-use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
+use cribwork_types::limits::{
+    ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX, STEP_BYTES_MAX,
+};
 use cribwork_types::redact::Shown;
-use cribwork_types::{Timestamp, mutant};
+use cribwork_types::{FeatureLevel, Timestamp, log_key, mutant};
 
 use crate::request::call::{Call, list};
 use crate::request::carried::read_spans;
@@ -40,6 +43,21 @@ impl OneShotRequest {
         self.0.one_shot.as_ref().map(|part| Timestamp(part.read_ts)).filter(|ts| ts.get() > 0)
     }
 
+    /// The feature level that the request needs, and for what.
+    pub(crate) fn needed_level(&self) -> (FeatureLevel, &'static str) {
+        let mut changes = self.steps().iter().flat_map(|step| &step.changes);
+        let is_two_phase = !self.0.try_one_pc && !self.0.use_async_commit;
+        if changes.any(|change| change.ttl_ms().is_some() || is_append(change)) {
+            return (FeatureLevel::APPLICATIONS, "expiring values and logs");
+        }
+        let level = match self.read_ts() {
+            Some(_) => FeatureLevel::SAFEGUARDS,
+            None if is_two_phase => FeatureLevel::APPLICATIONS,
+            None => FeatureLevel::ONE_SHOT,
+        };
+        (level, "one-shot transactions")
+    }
+
     /// Validates the request, and takes out its transaction and the spans of its own range that a 1PC has read.
     pub(crate) fn take_transaction(
         &mut self,
@@ -54,11 +72,10 @@ impl OneShotRequest {
                 secondaries: std::mem::take(&mut request.secondaries),
                 ttl_ms: request.lock_ttl,
             },
-            (false, false) if read_ts.is_some() => Protocol::TwoPhase {
+            (false, false) => Protocol::TwoPhase {
                 primary: std::mem::take(&mut request.primary_lock),
                 ttl_ms: request.lock_ttl,
             },
-            (false, false) => return checks::unsupported("a one-shot transaction in two phases"),
         };
         let part = request.one_shot.take().unwrap_or_default();
         let steps = part.steps.into_iter().map(|it| step(it, read_ts)).collect::<Result<_, _>>()?;
@@ -95,11 +112,12 @@ impl OneShotRequest {
         checks::without("a one-shot transaction without a timestamp", request.start_version == 0)?;
         let operations = steps.iter().map(|it| it.conditions.len() + it.changes.len()).sum();
         let others = &request.secondaries;
+        let bytes_max = if steps.len() == 1 { STEP_BYTES_MAX } else { ONE_SHOT_BYTES_MAX };
         for (what, count, most) in [
             ("keys", steps.len().max(others.len() + 1), ONE_SHOT_KEYS_MAX),
             ("spans", self.reads().len(), ONE_SHOT_KEYS_MAX),
             ("conditions and changes", operations, ONE_SHOT_OPERATIONS_MAX),
-            ("bytes", steps.iter().map(step_bytes).sum(), ONE_SHOT_BYTES_MAX),
+            ("bytes", steps.iter().map(step_bytes).sum(), bytes_max),
             ("bytes of keys", others.iter().map(Bytes::len).sum(), ONE_SHOT_BYTES_MAX),
         ] {
             if count > most {
@@ -113,6 +131,7 @@ impl OneShotRequest {
         let mut seen = HashSet::with_capacity(steps.len());
         for step in steps {
             checks::key(&step.key)?;
+            check_log(step)?;
             if !seen.insert(&step.key) {
                 let key = Shown(&step.key);
                 return Err(Failure::Refused(format!("key {key} appears in two steps")));
@@ -165,6 +184,9 @@ impl Needs for OneShotRequest {
         let unchecked = mutant!("one-shot-reads-unauthorized");
         let steps = self.steps().iter().filter(|step| !(unchecked && step.changes.is_empty()));
         rights.check_keys(Access::Write, Space::Txn, steps.map(|step| &step.key))?;
+        for entries in self.steps().iter().filter_map(log_of).map(log_key::span) {
+            rights.check_span(Access::Write, Space::Txn, &entries.start, &entries.end)?;
+        }
         for span in self.reads() {
             rights.check_span(Access::Read, Space::Txn, &span.start_key, &span.end_key)?;
         }
@@ -173,17 +195,52 @@ impl Needs for OneShotRequest {
     }
 }
 
+fn is_append(change: &steps::Change) -> bool {
+    change.entry().is_some()
+}
+
+/// The prefix of the log to which `step` appends.
+fn log_of(step: &steps::Step) -> Option<&[u8]> {
+    log_key::prefix_of_counter(&step.key).filter(|_| step.changes.iter().any(is_append))
+}
+
+fn check_log(step: &steps::Step) -> Result<(), Failure> {
+    if !step.changes.iter().any(is_append) {
+        return Ok(());
+    }
+    let Some(prefix) = log_of(step).filter(|_| step.changes.iter().all(is_append)) else {
+        return checks::unsupported("an append to a key that is no counter, or has other changes");
+    };
+    checks::key(&log_key::entry(prefix, u64::MAX))
+}
+
 /// Bytes of the key, and of the values that the step compares or puts.
 fn step_bytes(step: &steps::Step) -> usize {
     let compared = step.conditions.iter().map(|it| match &it.kind {
         Some(condition::Kind::Equals(value)) => value.len(),
         _ => 0,
     });
-    let put = step.changes.iter().map(|it| match &it.kind {
-        Some(change::Kind::Put(value)) => value.len(),
-        _ => 0,
-    });
+    let put = step.changes.iter().map(|change| change.written_bytes(&step.key));
     step.key.len() + compared.chain(put).sum::<usize>()
+}
+
+fn change(wire: steps::Change) -> Result<Change, Failure> {
+    let change = match wire.action().cloned() {
+        Some(change::Kind::Put(value)) => checks::value(&value).map(|()| Change::Put(value))?,
+        Some(change::Kind::Delete(_)) => Change::Delete,
+        Some(change::Kind::Add(delta)) => Change::Add(delta),
+        Some(change::Kind::Min(bound)) => Change::Min(bound),
+        Some(change::Kind::Max(bound)) => Change::Max(bound),
+        Some(change::Kind::Append(value)) => {
+            checks::value(&value).map(|()| Change::Append(value))?
+        }
+        Some(change::Kind::Expiring(_)) | None => {
+            return checks::unsupported("this kind of change");
+        }
+    };
+    let Some(ttl_ms) = wire.ttl_ms() else { return Ok(change) };
+    Expiry::After(ttl_ms).checked().map_err(Failure::Refused)?;
+    Ok(Change::Expiring(Box::new(change), ttl_ms))
 }
 
 fn step(wire: steps::Step, read_ts: Option<Timestamp>) -> Result<Step, Failure> {
@@ -198,14 +255,7 @@ fn step(wire: steps::Step, read_ts: Option<Timestamp>) -> Result<Step, Failure> 
         }
         Some(condition::Kind::Unchanged(_)) | None => checks::unsupported("this kind of condition"),
     });
-    let changes = wire.changes.into_iter().map(|it| match it.kind {
-        Some(change::Kind::Put(value)) => Ok(Change::Put(value)),
-        Some(change::Kind::Delete(_)) => Ok(Change::Delete),
-        Some(change::Kind::Add(delta)) => Ok(Change::Add(delta)),
-        Some(change::Kind::Min(bound)) => Ok(Change::Min(bound)),
-        Some(change::Kind::Max(bound)) => Ok(Change::Max(bound)),
-        None => checks::unsupported("this kind of change"),
-    });
+    let changes = wire.changes.into_iter().map(change);
     Ok(Step {
         key: wire.key,
         conditions: conditions.collect::<Result<_, _>>()?,
@@ -215,12 +265,17 @@ fn step(wire: steps::Step, read_ts: Option<Timestamp>) -> Result<Step, Failure> 
 }
 
 fn state(state: State) -> steps::State {
-    steps::State { value: state.value, version: state.version.get() }
+    let (ttl_ms, deadline_ms) = Expiry::to_fields(state.expiry);
+    steps::State { value: state.value, version: state.version.get(), deadline_ms, ttl_ms }
 }
 
 /// The response to a part that has committed or locked its keys. The caller adds the timestamp.
-pub(crate) fn passed(states: Vec<State>) -> PrewriteResponse {
-    let outcome = steps::Outcome { states: states.into_iter().map(state).collect(), failure: None };
+pub(crate) fn passed(states: Vec<State>, commit_before: Option<Timestamp>) -> PrewriteResponse {
+    let outcome = steps::Outcome {
+        states: states.into_iter().map(state).collect(),
+        failure: None,
+        commit_before: commit_before.unwrap_or_default().get(),
+    };
     PrewriteResponse { one_shot: Some(outcome), ..Default::default() }
 }
 
@@ -232,11 +287,15 @@ pub(crate) fn failed(step: usize, reason: Reason) -> PrewriteResponse {
         Reason::Overflow => (failure::Reason::Overflow, 0, None),
         Reason::TooLarge => (failure::Reason::TooLarge, 0, None),
         Reason::Repeated(version) => {
-            (failure::Reason::Repeated, 0, Some(state(State { value: None, version })))
+            (failure::Reason::Repeated, 0, Some(state(State { version, ..State::default() })))
         }
+        Reason::Expiring => (failure::Reason::Expiring, 0, None),
+        Reason::BadCounter => (failure::Reason::BadCounter, 0, None),
+        Reason::EntryTaken => (failure::Reason::EntryTaken, 0, None),
+        Reason::LogDivided(counter) => (failure::Reason::LogDivided, 0, Some(state(counter))),
     };
     let (reason, step, index) = (reason.into(), step as u32, index as u32);
     let failure = Some(steps::Failure { reason, step, index, found });
-    let outcome = steps::Outcome { states: Vec::new(), failure };
+    let outcome = steps::Outcome { failure, ..Default::default() };
     PrewriteResponse { one_shot: Some(outcome), ..Default::default() }
 }

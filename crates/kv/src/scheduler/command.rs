@@ -59,6 +59,14 @@ pub(crate) trait PointRead: Call {
         false
     }
 
+    /// True if it has read at `MAX`, and found a value that may have expired. It must then run at a real timestamp.
+    fn needs_time(&self, _: &Self::Response) -> bool {
+        false
+    }
+
+    /// Changes the read timestamp, if it has one.
+    fn set_ts(&mut self, _: Timestamp) {}
+
     /// The locks that have blocked the read.
     fn locks(_: &Result<Self::Response, Failure>) -> Vec<&LockInfo> {
         Vec::new()

@@ -59,7 +59,9 @@ use cribwork_proto::kvrpcpb::{Context, DiskFullOpt};
 use cribwork_rpc::HybridClock;
 use cribwork_rpc::admission::Admission;
 use cribwork_types::mutant;
-use cribwork_types::{ClusterId, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp};
+use cribwork_types::{
+    ClusterId, FeatureLevel, RangeDescriptor, RangeId, Runtime, StoreId, Timestamp,
+};
 use parking_lot::Mutex;
 
 use self::covering::RelayState;
@@ -72,12 +74,14 @@ use self::read_index::ReadIndexBatcher;
 use self::timestamps::SharedOracle;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
+use crate::concurrency::logs::Logs;
 use crate::concurrency::max_ts::MaxTs;
 use crate::concurrency::owners::Owners;
 use crate::concurrency::parked::ParkedRows;
 use crate::concurrency::pushed::Pushed;
 use crate::concurrency::reservations::Reservations;
 use crate::concurrency::span_locks::SpanLocks;
+use crate::concurrency::waiters::Waiters;
 use crate::metrics::KvMetrics;
 use crate::parts::{KvLimits, KvParts, MessageLimits, RangeOps};
 use crate::request::checks;
@@ -107,6 +111,8 @@ pub(crate) struct Scheduler {
     pub(crate) remote_reads: OnceLock<Arc<dyn RemoteReads>>,
     spans: SpanLocks,
     one_shots: Arc<OneShotGroups>,
+    logs: Logs,
+    pub(crate) waiters: Arc<Waiters>,
     pub(crate) admission: Arc<Admission>,
     flow_control: FlowControl,
     relays: RelayState,
@@ -131,6 +137,9 @@ impl Scheduler {
     ) -> Arc<Self> {
         let ranges = parts.ranges.clone();
         let runtime = parts.runtime.clone();
+        let waiters = Arc::new(Waiters::default());
+        let woken = waiters.clone();
+        parts.multi.on_applied(move |batch| woken.applied(batch));
         Arc::new(Self {
             tracer: Tracer::new(parts.store, runtime.clone(), parts.metrics.clone()),
             disk: DiskReads::new(runtime.clone(), parts.metrics.offloaded_reads.clone()),
@@ -142,6 +151,8 @@ impl Scheduler {
                 parts.metrics.index_questions.clone(),
             ),
             latches: Latches::new(parts.limits.latch_waiters_max),
+            logs: Logs::new(parts.limits.latch_waiters_max),
+            waiters,
             store: parts.store,
             cluster: parts.cluster,
             multi: parts.multi,
@@ -170,6 +181,13 @@ impl Scheduler {
             oracle: SharedOracle::default(),
             recovering: Mutex::default(),
         })
+    }
+
+    /// Refuses a request for `what` until every node can serve it. A retry could otherwise be refused after a change of
+    /// leader.
+    pub(crate) fn require_level(&self, needed: FeatureLevel, what: &str) -> Result<(), Failure> {
+        let unknown = || self.busy("the store has not learned the cluster's feature level yet");
+        checks::level(self.multi.features().ok_or_else(unknown)?, needed, what)
     }
 
     /// Finds the replica that a request addresses, and checks the request's context.
@@ -228,6 +246,7 @@ impl Scheduler {
         self.spans.retain(is_local);
         self.max_ts.retain(is_local);
         self.keyspaces.retain(is_local);
+        self.waiters.sweep(self.runtime.now());
         self.reservations.remove_lapsed(self.runtime.now());
         self.read_indexes.closed.lock().retain(|range, _| is_local(*range));
     }

@@ -9,19 +9,20 @@
 //! lie above the oracle's next timestamp. If the group's timestamps go beyond those that the oracle is known to have
 //! issued, the leader allocates one for each transaction before it proposes.
 
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cribwork_mvcc::one_shot::{Change, Evaluation, OneShot, Outcome, Protocol, evaluate};
+use cribwork_mvcc::one_shot::{EntryKeys, Evaluation, OneShot, Outcome, Protocol, evaluate_with};
 use cribwork_mvcc::{CommitMode, LockInfo, LockKind};
 use cribwork_proto::kvrpcpb::Context;
-use cribwork_types::{Cf, RuntimeExt, Timestamp, WriteBatch, mutant};
+use cribwork_types::{Cf, KeyRange, RuntimeExt, Timestamp, WriteBatch, key, mutant};
 
 use crate::concurrency::groups::{Groups, Turn};
-use crate::concurrency::latches::slot;
+use crate::concurrency::latches::{HeldLatches, slot};
 use crate::concurrency::lock_waits::{Waiter, WakeUp};
 use crate::request::context::txn_key;
 use crate::request::failure::Failure;
@@ -91,6 +92,8 @@ struct GroupResult {
     timestamps: Timestamps,
     /// How many transactions it commits.
     commits: u64,
+    /// See [`Evaluation::counts`].
+    counts: BTreeMap<Bytes, u64>,
 }
 
 /// The timestamp at which the batch of a group of one would commit its transaction.
@@ -173,24 +176,48 @@ impl Scheduler {
         leader: &Part,
         group: &mut [Attempt],
     ) -> Vec<Result<Answer, Failure>> {
-        let mut keys: Vec<Bytes> = group.iter().flat_map(|it| it.part.keys()).cloned().collect();
-        keys.sort_unstable();
-        keys.dedup();
-        let oldest = group.iter().map(|it| it.part.txn.start_ts).min().unwrap_or_default();
-        let locking = Locking::MemoryLocks(keys, oldest.next());
         let count = group.len();
-        let written = self.write_group(leader.context.as_ref(), locking, group).await;
+        let written = self.write_group(leader.context.as_ref(), group).await;
         written.unwrap_or_else(|failure| (0..count).map(|_| Err(failure.clone())).collect())
+    }
+
+    /// Waits for the turn at the logs to which `group` appends, and predicts the keys of its entries.
+    async fn entry_keys(
+        &self,
+        context: Option<&Context>,
+        group: &[Attempt],
+    ) -> Result<(EntryKeys, Option<HeldLatches>), Failure> {
+        let mut appends: BTreeMap<Bytes, u64> = BTreeMap::new();
+        for step in group.iter().flat_map(|it| &it.part.txn.steps).filter(|it| it.appends() > 0) {
+            *appends.entry(step.key.clone()).or_default() += step.appends();
+        }
+        if appends.is_empty() {
+            return Ok((EntryKeys::default(), None));
+        }
+        let turn = Stage::Latches.wait(Box::pin(self.logs.take_turn(&appends))).await;
+        let turn = turn.ok_or_else(|| self.busy("too many commands wait for a log"))?;
+        // The evaluation fails unless the range has the bounds that the request expects.
+        let bounds = &self.target(context)?.replica.descriptor().span;
+        let range = KeyRange::new(key::user_bound(&bounds.start), key::user_bound(&bounds.end));
+        Ok((EntryKeys { latched: self.logs.next_keys(&appends, &range), range }, Some(turn)))
     }
 
     async fn write_group(
         self: &Arc<Self>,
         context: Option<&Context>,
-        locking: Locking,
         group: &mut [Attempt],
     ) -> Result<Vec<Result<Answer, Failure>>, Failure> {
+        let (entry_keys, _turn) = self.entry_keys(context, group).await?;
+        let keys = group.iter().flat_map(|it| it.part.keys()).chain(&entry_keys.latched);
+        let mut keys: Vec<Bytes> = keys.cloned().collect();
+        keys.sort_unstable();
+        keys.dedup();
+        let oldest = group.iter().map(|it| it.part.txn.start_ts).min().unwrap_or_default();
+        let locking = Locking::MemoryLocks(keys, oldest.next());
         let mut evaluated = self
-            .evaluate(context, locking, |snapshot| self.evaluate_group(snapshot, group))
+            .evaluate(context, locking, |snapshot| {
+                self.evaluate_group(snapshot, group, &entry_keys)
+            })
             .await?;
         let timestamps = evaluated.outcome.as_ref().ok().map(|(_, result)| result.timestamps);
         if let Some(timestamps) = timestamps {
@@ -208,6 +235,7 @@ impl Scheduler {
             }
         }
         let result = self.complete(evaluated, Urgency::Immediate).await?;
+        self.logs.note_counts(&result.counts);
         self.metrics.one_shot_groups.inc();
         self.metrics.commits.inc_by(result.commits);
         Ok(result.answers)
@@ -234,7 +262,7 @@ impl Scheduler {
         }
         (part.lock_rule)(snapshot, part)?;
         let mut changes = part.txn.steps.iter().flat_map(|step| &step.changes);
-        match changes.any(|change| *change != Change::Delete) {
+        match changes.any(|change| !change.is_deletion()) {
             true => self.check_room(snapshot.range, part.context.as_ref()),
             false => Ok(()),
         }
@@ -244,6 +272,7 @@ impl Scheduler {
         &self,
         snapshot: &RangeSnapshot<'_>,
         group: &mut [Attempt],
+        entry_keys: &EntryKeys,
     ) -> Result<(WriteBatch, GroupResult), Failure> {
         let mut checked = Vec::with_capacity(group.len());
         let mut txns = Vec::new();
@@ -256,8 +285,8 @@ impl Scheduler {
             }
             checked.push(check);
         }
-        let Evaluation { mut batch, outcomes, written, highest_ts, read_ts } =
-            evaluate(&snapshot.view, &txns, snapshot.commit_ts)?;
+        let Evaluation { mut batch, outcomes, written, highest_ts, read_ts, counts } =
+            evaluate_with(&snapshot.view, &txns, snapshot.commit_ts, entry_keys)?;
         let issued = txns.iter().map(|txn| txn.start_ts).fold(snapshot.commit_ts.prev(), Ord::max);
         let timestamps = Timestamps {
             missing: if highest_ts > issued.next() { written } else { 0 },
@@ -277,7 +306,7 @@ impl Scheduler {
             }));
             attempt.wake_up = None;
         }
-        Ok((batch, GroupResult { answers, timestamps, commits }))
+        Ok((batch, GroupResult { answers, timestamps, commits, counts }))
     }
 
     /// Queues a request that has to wait. That happens under the latches, so that it cannot miss the release.
@@ -310,6 +339,14 @@ impl Scheduler {
             waiter.share_turn();
         }
         Answer::Evaluated { outcome, waiter }
+    }
+
+    /// A new timestamp from the oracle.
+    pub(crate) async fn new_timestamp(&self) -> Result<Timestamp, Failure> {
+        let limit = self.multi.timeout_for(ORACLE_WAIT, 1);
+        let issued = self.runtime.timeout(limit, self.ranges.tso(1)).await;
+        let issued = issued.ok().and_then(Result::ok);
+        issued.ok_or_else(|| self.busy("the placement driver does not respond"))
     }
 
     /// Advances the oracle, and then `max_ts`, so that later commits of this store lie above the group's records.

@@ -171,7 +171,7 @@ async fn a_forced_lock_reports_the_newer_commit_and_a_prewrite_identifies_its_lo
         value: "1".into(),
         existence: true,
         locked_with_conflict_ts: ts(12),
-        skip_resolving_lock: false,
+        ..Default::default()
     };
     assert_eq!(node.call(forced(9, "a")).await.results, [met]);
     let free = PessimisticLockKeyResult {

@@ -276,6 +276,9 @@ fn write(
         record_events(applier, &ready);
         publish(applier, ready);
     }
+    if let Some(on_applied) = applier.context.on_applied.get() {
+        on_applied(&batch);
+    }
     Ok(())
 }
 

@@ -62,6 +62,8 @@ use crate::metrics::MultiRaftMetrics;
 use crate::observer::Observer;
 use crate::options::{ENTRY_CACHES_BYTES_MAX, MultiRaftOptions};
 
+type OnApplied = Box<dyn Fn(&cribwork_types::WriteBatch) + Send + Sync>;
+
 /// The services that all replicas of a store share.
 pub(crate) struct StoreContext {
     pub(crate) options: MultiRaftOptions,
@@ -89,6 +91,8 @@ pub(crate) struct StoreContext {
     pub(crate) group_commit: Arc<GroupCommit>,
     pub(crate) elections: ElectionLimiter,
     pub(crate) disks: DiskUsages,
+    /// Sees each apply batch once readers can.
+    pub(crate) on_applied: OnceLock<OnApplied>,
     pub(crate) stages: Stages,
     pub(crate) installations: Installations,
     pub(crate) events: Events,
@@ -145,6 +149,7 @@ impl StoreContext {
             round_trips: RoundTrips::default(),
             lease_extension: LeaseExtension::default(),
             disks: DiskUsages::default(),
+            on_applied: OnceLock::new(),
             stages: Stages::default(),
             installations: Installations::default(),
             inconsistent: InconsistentReplicas::default(),

@@ -40,6 +40,16 @@ impl MultiRaft {
         self.node.snapshots.set_limits(sent_max, received_max);
     }
 
+    /// Shows `observe` the rows of all entries that this store applies, once readers can see them. It must not block.
+    /// Only the first call counts.
+    #[doc(hidden)]
+    pub fn on_applied(
+        &self,
+        observe: impl Fn(&cribwork_types::WriteBatch) + Send + Sync + 'static,
+    ) {
+        self.node.context.on_applied.get_or_init(|| Box::new(observe));
+    }
+
     /// Sets this store's disk usage.
     pub fn set_disk_usage(&self, usage: DiskUsage) {
         self.node.context.disks.set_own(self.node.context.options.store, usage);

@@ -8,16 +8,20 @@
 //!  a condition or change fails?   --> a rollback record on that key
 //!  otherwise                      --> commit records (1PC) or locks on all keys
 //! ```
+//!
+//! A transaction sees the deadlines as of its start, and must commit before those of the values that it has seen.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
 use cribwork_types::{Timestamp, WriteBatch, mutant};
 
 use super::key_state::{KeyState, Sought, version_at};
-use super::step::{Reason, State, Step, Value, Version};
+use super::log::EntryKeys;
+use super::step::{Change, Reason, State, Step, Value, Version};
 use crate::reader::versions::Versions;
 use crate::record::receipt::Receipt;
 use crate::record::stored::Stored;
@@ -101,6 +105,8 @@ pub enum Outcome {
     Prewritten {
         /// The largest minimum commit timestamp of their locks.
         min_commit_ts: Timestamp,
+        /// The earliest deadline of the values that it has seen. Only a two-phase commit may have one.
+        commit_before: Option<Timestamp>,
         /// One for each step that returns its state.
         states: Vec<State>,
     },
@@ -132,6 +138,8 @@ pub struct Evaluation {
     pub highest_ts: Timestamp,
     /// The highest start timestamp of the transactions that the batch rolls back. Each counts as a read at its start.
     pub read_ts: Timestamp,
+    /// For the counter (plain) of each log, the number of its entries once the group has committed.
+    pub counts: BTreeMap<Bytes, u64>,
 }
 
 /// Evaluates `group`, whose keys the caller has latched. Commit timestamps are at least `floor`, which has to be above
@@ -144,7 +152,21 @@ pub fn evaluate(
     group: &[&OneShot],
     floor: Timestamp,
 ) -> Result<Evaluation, MvccError> {
-    let keys = group.iter().flat_map(|txn| &txn.steps).map(|step| &step.key[..]);
+    evaluate_with(view, group, floor, &EntryKeys::default())
+}
+
+/// As [`evaluate`], for a group that may append to logs.
+///
+/// # Errors
+/// As [`evaluate`].
+pub fn evaluate_with(
+    view: &dyn ReadView,
+    group: &[&OneShot],
+    floor: Timestamp,
+    entry_keys: &EntryKeys,
+) -> Result<Evaluation, MvccError> {
+    let keys = group.iter().flat_map(|txn| &txn.steps).map(|step| &step.key);
+    let keys = keys.chain(&entry_keys.latched).map(|key| &key[..]);
     let starts = group.iter().map(|txn| txn.start_ts).collect();
     let mut sought = Sought { starts, ..Default::default() };
     for (first, it) in group.iter().filter_map(|txn| txn.steps.first().zip(txn.repeatable)) {
@@ -157,6 +179,7 @@ pub fn evaluate(
         versions: Versions::of(view, keys),
         sought,
         floor,
+        entry_keys,
         places: BTreeMap::new(),
         keys: Vec::new(),
         result: Evaluation {
@@ -191,6 +214,11 @@ pub fn evaluate(
     Ok(result)
 }
 
+/// True if the step only removes an expired value.
+fn is_sweep(step: &Step) -> bool {
+    step.changes == [Change::DeleteExpired]
+}
+
 fn value_bytes(state: &State) -> usize {
     state.value.as_ref().map_or(0, Bytes::len)
 }
@@ -221,22 +249,33 @@ fn by_receipt(txn: &OneShot, first: &KeyState) -> Option<Outcome> {
 
 /// What a transaction is about to do with a key that it has not prewritten.
 struct Planned {
-    /// The index of the step.
-    step: usize,
+    /// The index of the step; `None` for the entry of a log.
+    step: Option<usize>,
+    /// The index in [`Evaluator::keys`].
+    place: usize,
     /// `None` if the key is only checked.
-    value: Option<Value>,
+    new: Option<Version>,
     /// The state to return, without the version of a new value.
     state: Option<State>,
 }
 
-/// The plan of a transaction, or the step at which it fails.
-type Plan = Result<Vec<Planned>, (usize, Reason)>;
+/// Why a transaction has no plan.
+enum Stop {
+    /// It fails at this step.
+    Fails(usize, Reason),
+    /// It writes nothing for now.
+    Waits(Outcome),
+}
+
+/// What a transaction is about to do, or why it stops.
+type Plan = Result<Vec<Planned>, Stop>;
 
 struct Evaluator<'v> {
     view: &'v dyn ReadView,
     versions: Versions<'v>,
     sought: Sought,
     floor: Timestamp,
+    entry_keys: &'v EntryKeys,
     /// The index in `keys` of each plain key that has been read. A slice `at` holds these indices by step.
     places: BTreeMap<&'v [u8], usize>,
     keys: Vec<KeyState>,
@@ -289,75 +328,162 @@ impl<'v> Evaluator<'v> {
         if prewritten_ts.is_some() && txn.protocol == Protocol::OnePhase {
             return Ok(Outcome::Unknown("the transaction has begun to commit in several parts"));
         }
-        let mut plan = match self.plan(txn, &at)? {
-            Ok(plan) => plan,
-            Err((step, reason)) => return Ok(self.fail(start_ts, at[step], step, reason)),
-        };
-        let earliest = plan.iter().map(|it| self.keys[at[it.step]].earliest_commit()).max();
+        match self.plan(txn, &at)? {
+            Ok(plan) => self.carry_out(txn, &at, plan, prewritten_ts),
+            Err(Stop::Fails(step, reason)) => Ok(self.fail(start_ts, at[step], step, reason)),
+            Err(Stop::Waits(outcome)) => Ok(outcome),
+        }
+    }
+
+    /// Chooses the timestamp, and writes `plan`. `prewritten_ts` is the largest minimum of the transaction's own locks.
+    fn carry_out(
+        &mut self,
+        txn: &OneShot,
+        at: &[usize],
+        mut plan: Vec<Planned>,
+        prewritten_ts: Option<Timestamp>,
+    ) -> Result<Outcome, MvccError> {
+        let start_ts = txn.start_ts;
+        let earliest = plan.iter().map(|it| self.keys[it.place].earliest_commit()).max();
         let ts = earliest.map_or(Timestamp::ZERO, |ts| ts.max(self.floor).max(start_ts.next()));
+        let seen = self.first_deadline(txn, at);
+        if let Some((deadline, step)) = seen {
+            // Nobody can check the timestamp of an async commit before it is final.
+            let is_async = matches!(txn.protocol, Protocol::Async { .. });
+            let is_late = deadline <= ts || (is_async && !mutant!("async-commit-past-deadline"));
+            if is_late && self.keys[at[step]].prewritten_by(start_ts).is_none() {
+                return Ok(self.fail(start_ts, at[step], step, Reason::Expiring));
+            }
+        }
         let commit_ts = if txn.protocol == Protocol::OnePhase { ts } else { Timestamp::ZERO };
-        let known = plan.iter_mut().filter_map(|it| Some((it.step, it.state.take()?))).collect();
-        let Some(states) = self.states(txn, &at, known, commit_ts)? else {
+        let known = plan.iter_mut().filter_map(|it| it.step.zip(it.state.take())).collect();
+        let Some(states) = self.states(txn, at, known, commit_ts)? else {
             return Ok(UNANSWERABLE);
         };
-        self.write(txn, &at, plan, ts);
+        self.write(txn, plan, ts);
         Ok(match txn.protocol {
             Protocol::OnePhase => Outcome::Committed { commit_ts, states },
             Protocol::Async { .. } | Protocol::TwoPhase { .. } => {
                 let min_commit_ts = ts.max(prewritten_ts.unwrap_or_default());
-                Outcome::Prewritten { min_commit_ts, states }
+                let commit_before = seen.map(|(deadline, _)| deadline);
+                Outcome::Prewritten { min_commit_ts, commit_before, states }
             }
         })
     }
 
+    /// The earliest deadline of the values that the transaction has seen, and the index of that step.
+    fn first_deadline(&self, txn: &OneShot, at: &[usize]) -> Option<(Timestamp, usize)> {
+        let deadlines = txn.steps.iter().enumerate().filter_map(|(index, step)| {
+            let version = &self.keys[at[index]].version;
+            let is_seen = version.expiry.is_some() && step.sees_value() && !is_sweep(step);
+            is_seen.then(|| version.seen_by(txn.start_ts).deadline())?.map(|it| (it, index))
+        });
+        deadlines.min().filter(|_| !mutant!("commit-past-deadline"))
+    }
+
     /// Checks all conditions, and then computes all changes. A key that is prewritten has passed already.
-    fn plan(&self, txn: &OneShot, at: &[usize]) -> Result<Plan, MvccError> {
-        let all = txn.steps.iter().zip(at).map(|(step, &place)| (step, &self.keys[place]));
-        let open =
-            all.enumerate().filter(|(_, (_, key))| key.prewritten_by(txn.start_ts).is_none());
-        for (index, (step, key)) in open.clone() {
-            if let Some(reason) = step.check(self.view, &key.encoded, &key.version)? {
-                return Ok(Err((index, reason)));
+    fn plan(&mut self, txn: &OneShot, at: &[usize]) -> Result<Plan, MvccError> {
+        let start_ts = txn.start_ts;
+        let mut open = Vec::with_capacity(at.len());
+        for (index, step) in txn.steps.iter().enumerate() {
+            let key = &self.keys[at[index]];
+            let before = key.version.seen_by(start_ts);
+            let has_expired = key.version.exists() && !before.exists();
+            if key.prewritten_by(start_ts).is_some() || (is_sweep(step) && !has_expired) {
+                continue;
             }
+            if let Some(reason) = step.check(self.view, &key.encoded, &before)? {
+                return Ok(Err(Stop::Fails(index, reason)));
+            }
+            open.push((index, step, before));
         }
         let mut plan = Vec::with_capacity(at.len());
         let mut returned = 0;
-        for (index, (step, key)) in open {
-            let after = match step.change(&key.version.value) {
-                Ok(value) => Version { commit_ts: key.version.commit_ts, value },
-                Err(reason) => return Ok(Err((index, reason))),
+        for (index, step, before) in &open {
+            let place = at[*index];
+            let after = match step.change(before) {
+                Ok(after) => after,
+                Err(reason) => return Ok(Err(Stop::Fails(*index, reason))),
             };
-            let state = step.returns.then(|| after.state(self.view, &key.encoded)).transpose()?;
+            let encoded = &self.keys[place].encoded;
+            let state = step.returns.then(|| after.state(self.view, encoded)).transpose()?;
             returned += state.as_ref().map_or(0, value_bytes);
             if returned > ONE_SHOT_BYTES_MAX {
-                return Ok(Err((index, Reason::TooLarge)));
+                return Ok(Err(Stop::Fails(*index, Reason::TooLarge)));
             }
-            let value = (!step.changes.is_empty()).then_some(after.value);
-            plan.push(Planned { step: index, value, state });
+            let new = (!step.changes.is_empty()).then_some(after);
+            plan.push(Planned { step: Some(*index), place, new, state });
+        }
+        let mut stop = None;
+        // Every log is planned, so that the caller learns all their counts at once.
+        for (index, step, counter) in open.iter().filter(|(_, step, _)| step.appends() > 0) {
+            match self.plan_entries(txn, at[*index], (*index, step), counter)? {
+                Ok(entries) => plan.extend(entries),
+                Err(why) => stop = stop.or(Some(why)),
+            }
+        }
+        Ok(stop.map_or(Ok(plan), Err))
+    }
+
+    /// Plans the entries that a step appends to the log whose `counter` is at `place`.
+    fn plan_entries(
+        &mut self,
+        txn: &OneShot,
+        place: usize,
+        (index, step): (usize, &Step),
+        counter: &Version,
+    ) -> Result<Plan, MvccError> {
+        let count = counter.value.count().unwrap_or_default();
+        self.result.counts.insert(step.key.clone(), count);
+        let mut plan = Vec::new();
+        for (key, new) in step.entries(count) {
+            if !self.entry_keys.range.contains(&key) {
+                let found = counter.state(self.view, &self.keys[place].encoded)?;
+                return Ok(Err(Stop::Fails(index, Reason::LogDivided(found))));
+            }
+            let Some(key) = self.entry_keys.latched.get(&key) else {
+                return Ok(Err(Stop::Waits(Outcome::Postponed)));
+            };
+            let place = self.place(key)?;
+            let entry = &self.keys[place];
+            if let Some(lock) = entry.lock.as_ref().filter(|it| it.start_ts != txn.start_ts) {
+                return Ok(Err(Stop::Waits(Outcome::Locked(vec![lock.info(key.clone())]))));
+            }
+            let is_own = entry.lock.is_some() || txn.steps.iter().any(|step| step.key == key);
+            if is_own || entry.version.seen_by(txn.start_ts).exists() {
+                return Ok(Err(Stop::Fails(index, Reason::EntryTaken)));
+            }
+            if !(mutant!("log-skips-an-entry") && (count + plan.len() as u64) % 5 == 4) {
+                plan.push(Planned { step: None, place, new: Some(new), state: None });
+            }
         }
         Ok(Ok(plan))
     }
 
     /// Commits or prewrites the keys of `plan` at `ts`.
-    fn write(&mut self, txn: &OneShot, at: &[usize], plan: Vec<Planned>, ts: Timestamp) {
-        let Evaluation { batch, written, highest_ts, .. } = &mut self.result;
+    fn write(&mut self, txn: &OneShot, plan: Vec<Planned>, ts: Timestamp) {
+        let Evaluation { batch, written, highest_ts, counts, .. } = &mut self.result;
         *written += u32::from(!plan.is_empty());
         *highest_ts = ts.max(*highest_ts);
-        for Planned { step, value, .. } in plan {
-            if value.is_none() && mutant!("one-shot-checked-key-unlocked") {
+        for Planned { step: index, place, new, .. } in plan {
+            if new.is_none() && mutant!("one-shot-checked-key-unlocked") {
                 continue;
             }
-            let key = &mut self.keys[at[step]];
-            let receipt = txn.repeatable.filter(|_| step == 0).map(|it| it.receipt);
+            let step = index.map(|index| &txn.steps[index]);
+            if let Some((count, step)) = step.and_then(|it| Some((counts.get_mut(&it.key)?, it))) {
+                *count += step.appends();
+            }
+            let key = &mut self.keys[place];
+            let receipt = txn.repeatable.filter(|_| index == Some(0)).map(|it| it.receipt);
             let Some((primary, ttl_ms)) = txn.protocol.locks() else {
-                key.commit(batch, txn.start_ts, ts, value, receipt);
+                key.commit(batch, txn.start_ts, ts, new, receipt);
                 continue;
             };
             let secondaries = match &txn.protocol {
                 Protocol::Async { secondaries, .. } => Some(secondaries),
                 Protocol::OnePhase | Protocol::TwoPhase { .. } => None,
             };
-            let is_primary = txn.steps[step].key == *primary;
+            let is_primary = step.is_some_and(|step| step.key == *primary);
             let lock = Lock {
                 kind: LockKind::Lock,
                 primary: primary.clone(),
@@ -370,7 +496,7 @@ impl<'v> Evaluator<'v> {
                 use_async_commit: secondaries.is_some(),
                 secondaries: secondaries.filter(|_| is_primary).cloned().unwrap_or_default(),
             };
-            key.prewrite(batch, Stored::with_receipt(lock, receipt), value);
+            key.prewrite(batch, Stored::with_receipt(lock, receipt), new);
         }
     }
 
@@ -378,7 +504,9 @@ impl<'v> Evaluator<'v> {
     /// was told of the failure.
     fn fail(&mut self, start_ts: Timestamp, place: usize, step: usize, reason: Reason) -> Outcome {
         if !mutant!("one-shot-failure-unrecorded") {
-            self.keys[place].roll_back(&mut self.result.batch, start_ts);
+            let follows_from_version =
+                !matches!(reason, Reason::Expiring | Reason::EntryTaken | Reason::LogDivided(_));
+            self.keys[place].roll_back(&mut self.result.batch, start_ts, follows_from_version);
         }
         self.result.read_ts = self.result.read_ts.max(start_ts);
         failed(step, reason)
@@ -393,9 +521,9 @@ impl<'v> Evaluator<'v> {
             let Some(record) = key.rollback_of(txn.start_ts) else { continue };
             rolled_back = index;
             let Some(ts) = record.failed_on() else { continue };
-            let version = version_at(&mut self.versions, &key.encoded, ts)?;
+            let version = version_at(&mut self.versions, &key.encoded, ts)?.seen_by(txn.start_ts);
             let unmet = step.check(self.view, &key.encoded, &version)?;
-            let reason = unmet.or_else(|| step.change(&version.value).err());
+            let reason = unmet.or_else(|| step.change(&version).err());
             return Ok(failed(index, reason.unwrap_or(Reason::TooLarge)));
         }
         Ok(Outcome::RolledBack(rolled_back))
@@ -424,6 +552,10 @@ impl<'v> Evaluator<'v> {
             };
             if state.value.is_some() && !step.changes.is_empty() {
                 state.version = commit_ts;
+                if commit_ts != Timestamp::ZERO {
+                    let deadline = state.expiry.map(|it| it.deadline(commit_ts).physical_ms());
+                    state.expiry = deadline.map(Expiry::At);
+                }
             }
             states.push(state);
         }
@@ -438,13 +570,15 @@ impl<'v> Evaluator<'v> {
     ) -> Result<Option<State>, MvccError> {
         let key = &self.keys[place];
         let version = match (key.prewritten_by(start_ts), key.commit_of(start_ts)) {
-            (Some(Lock { kind: LockKind::Put, short_value, .. }), _) => {
-                let value = short_value.clone().map_or(Value::Stored(start_ts), Value::Known);
-                Version { commit_ts: Timestamp::ZERO, value }
+            (Some(lock), _) if lock.kind == LockKind::Put => {
+                let value = lock.short_value.clone().map_or(Value::Stored(start_ts), Value::Known);
+                Version { commit_ts: Timestamp::ZERO, value, expiry: lock.expiry() }
             }
-            (Some(Lock { kind: LockKind::Delete, .. }), _) => Version::default(),
-            (Some(_), _) => key.version.clone(),
-            (None, Some(commit_ts)) => version_at(&mut self.versions, &key.encoded, commit_ts)?,
+            (Some(lock), _) if lock.kind == LockKind::Delete => Version::default(),
+            (Some(_), _) => key.version.seen_by(start_ts),
+            (None, Some(commit_ts)) => {
+                version_at(&mut self.versions, &key.encoded, commit_ts)?.seen_by(start_ts)
+            }
             (None, None) => return Ok(None),
         };
         version.state(self.view, &key.encoded).map(Some)

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
@@ -85,7 +86,7 @@ impl KeyState {
             if starts.contains(&ts) || (is_rollback && ts >= floor) {
                 rows.insert(ts, Row { record: versions.stored()?, is_new: false });
             }
-            version = version.or_else(|| Version::of(ts, &record));
+            version = version.or_else(|| Version::of(ts, &record, versions.deadline()));
             // The prewrite raises `max_ts` to its start, so no later commit lies below an older record.
             let is_settled = ts < oldest || mutant!("one-shot-note-above-start");
             if version.is_none() && is_settled && record.last_change().is_none() {
@@ -120,10 +121,8 @@ impl KeyState {
     }
 
     /// The lock that an earlier request of `start_ts` has prewritten.
-    pub(super) fn prewritten_by(&self, start_ts: Timestamp) -> Option<&Lock> {
-        self.lock
-            .as_deref()
-            .filter(|it| it.start_ts == start_ts && it.kind != LockKind::Pessimistic)
+    pub(super) fn prewritten_by(&self, start_ts: Timestamp) -> Option<&Stored<Lock>> {
+        self.lock.as_ref().filter(|it| it.start_ts == start_ts && it.kind != LockKind::Pessimistic)
     }
 
     /// The lowest timestamp at which the key may be committed next. A lock on it is the transaction's own.
@@ -134,16 +133,16 @@ impl KeyState {
         used_ts.next().max(by_lock.unwrap_or_default())
     }
 
-    /// Commits `value`, or with `None` only records that the transaction has read the key.
+    /// Commits `new`, or with `None` only records that the transaction has read the key.
     pub(super) fn commit(
         &mut self,
         batch: &mut WriteBatch,
         start_ts: Timestamp,
         commit_ts: Timestamp,
-        value: Option<Value>,
+        new: Option<Version>,
         receipt: Option<Receipt>,
     ) {
-        let (kind, short_value) = match &value {
+        let (kind, short_value) = match new.as_ref().map(|it| &it.value) {
             None => (WriteKind::Lock, Some(WriteRecord::last_change_note(self.version.commit_ts))),
             Some(Value::Known(value)) => (WriteKind::Put, self.store(batch, start_ts, value)),
             Some(_) => (WriteKind::Delete, None),
@@ -151,27 +150,30 @@ impl KeyState {
         // Only a rollback record can be there. Its transaction has to stay rolled back.
         let overlapped_rollback = self.rows.contains_key(&commit_ts);
         let record = WriteRecord { kind, start_ts, short_value, overlapped_rollback };
-        self.rows
-            .insert(commit_ts, Row { record: Stored::with_receipt(record, receipt), is_new: true });
+        let record = Stored::with_receipt(record, receipt).with_expiry(expiry_of(new.as_ref()));
+        let record = record.committed_at(commit_ts);
+        let expiry = record.expiry();
+        self.rows.insert(commit_ts, Row { record, is_new: true });
         self.receipts.extend(receipt.map(|it| (it, commit_ts)));
         self.used_ts = commit_ts;
-        if let Some(value) = value {
-            self.version = Version { commit_ts, value };
+        if let Some(Version { value, .. }) = new {
+            self.version = Version { commit_ts, value, expiry };
         }
         self.unlock(batch);
     }
 
-    /// Writes `lock` with `value`, or with `None` as a lock that changes nothing.
+    /// Writes `lock` with `new`, or with `None` as a lock that changes nothing.
     ///
     /// The lock's own record cannot name the last change: another range may choose its commit timestamp, and a later
     /// write may commit below that. So an older record gets the note.
     pub(super) fn prewrite(
         &mut self,
         batch: &mut WriteBatch,
-        mut lock: Stored<Lock>,
-        value: Option<Value>,
+        lock: Stored<Lock>,
+        new: Option<Version>,
     ) {
-        (lock.kind, lock.short_value) = match &value {
+        let mut lock = lock.with_expiry(expiry_of(new.as_ref()));
+        (lock.kind, lock.short_value) = match new.as_ref().map(|it| &it.value) {
             None => (LockKind::Lock, None),
             Some(Value::Known(value)) => (LockKind::Put, self.store(batch, lock.start_ts, value)),
             Some(_) => (LockKind::Delete, None),
@@ -183,14 +185,20 @@ impl KeyState {
         }
     }
 
-    /// Rolls `start_ts` back, which has not prewritten the key. The record names the version that it has read, unless a
-    /// commit record has its timestamp.
-    pub(super) fn roll_back(&mut self, batch: &mut WriteBatch, start_ts: Timestamp) {
+    /// Rolls `start_ts` back, which has not prewritten the key. If the failure `follows_from_version`, the record
+    /// says that it has happened on that version, unless a commit record has its timestamp.
+    pub(super) fn roll_back(
+        &mut self,
+        batch: &mut WriteBatch,
+        start_ts: Timestamp,
+        follows_from_version: bool,
+    ) {
         let record = match self.rows.remove(&start_ts) {
             Some(mut taken) => {
                 taken.record.overlapped_rollback = true;
                 taken.record
             }
+            None if !follows_from_version => Stored::new(WriteRecord::rollback(start_ts)),
             None => {
                 let short_value = Some(WriteRecord::last_change_note(self.version.commit_ts));
                 Stored::new(WriteRecord { short_value, ..WriteRecord::rollback(start_ts) })
@@ -225,6 +233,10 @@ impl KeyState {
     }
 }
 
+fn expiry_of(version: Option<&Version>) -> Option<Expiry> {
+    version?.expiry
+}
+
 /// The newest put or delete of the encoded key at or below `ts`, in the snapshot.
 pub(super) fn version_at(
     versions: &mut Versions<'_>,
@@ -234,7 +246,7 @@ pub(super) fn version_at(
     let mut more = versions.seek(encoded, ts)?;
     while more {
         let (commit_ts, record) = versions.record()?;
-        if let Some(version) = Version::of(commit_ts, &record) {
+        if let Some(version) = Version::of(commit_ts, &record, versions.deadline()) {
             return Ok(version);
         }
         more = versions.towards_change()?;

@@ -1,9 +1,11 @@
 //! What a one-shot transaction does with one key: its conditions, its changes, and the integer format.
 
 use bytes::Bytes;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::{Timestamp, mutant};
 
 use crate::reader::versions::load_value;
+use crate::record::expiry::has_expired;
 use crate::{MvccError, ReadView, WriteKind, WriteRef};
 
 /// The length of `i64::MIN` in decimal. A longer value is not an integer, whatever it holds.
@@ -39,6 +41,27 @@ pub enum Change {
     Min(i64),
     /// Raises the integer to this, or sets an absent key to it.
     Max(i64),
+    /// Adds 1 to the counter of a log, and writes this value as the entry with that number.
+    Append(Bytes),
+    /// The value that this change writes expires after so many milliseconds. An integer that exists keeps its deadline.
+    Expiring(Box<Change>, u64),
+    /// Removes the key if its value has expired. Otherwise the key gets no record. It must be the step's only change.
+    DeleteExpired,
+}
+
+impl Change {
+    /// The change itself, and its time to live.
+    pub(super) fn parts(&self) -> (&Self, Option<Expiry>) {
+        match self {
+            Self::Expiring(change, ttl_ms) => (change, Some(Expiry::After(*ttl_ms))),
+            change => (change, None),
+        }
+    }
+
+    /// True if it needs no space on disk.
+    pub fn is_deletion(&self) -> bool {
+        matches!(self, Self::Delete | Self::DeleteExpired)
+    }
 }
 
 /// Everything that a transaction does with one key.
@@ -62,6 +85,8 @@ pub struct State {
     /// The commit timestamp of the value. It is zero for an absent key, because GC removes the records of deletes, and
     /// for a value that is not committed yet.
     pub version: Timestamp,
+    /// That of a committed value is a deadline.
+    pub expiry: Option<Expiry>,
 }
 
 /// Why a transaction failed.
@@ -82,6 +107,14 @@ pub enum Reason {
     TooLarge,
     /// Another transaction with the same receipt has committed, at this timestamp.
     Repeated(Timestamp),
+    /// The transaction has seen a value that could expire before its commit.
+    Expiring,
+    /// The counter of a log is not an integer of at least 0.
+    BadCounter,
+    /// The key of a log's next entry has a value, or is the key of a step.
+    EntryTaken,
+    /// The key of a log's next entry lies in another range. This is the state of the counter.
+    LogDivided(State),
 }
 
 /// The value of a version.
@@ -106,6 +139,12 @@ impl Value {
             Value::Known(_) | Value::Stored(_) => Err(Reason::NotInteger),
         }
     }
+
+    /// The number of a log's entries, if this is its counter.
+    pub(super) fn count(&self) -> Result<u64, Reason> {
+        let count = self.integer().map_err(|_| Reason::BadCounter)?.unwrap_or(0);
+        u64::try_from(count).map_err(|_| Reason::BadCounter)
+    }
 }
 
 /// A put or delete of a key. The default stands for a key without any.
@@ -113,21 +152,39 @@ impl Value {
 pub(super) struct Version {
     pub(super) commit_ts: Timestamp,
     pub(super) value: Value,
+    pub(super) expiry: Option<Expiry>,
 }
 
 impl Version {
     /// The version in a record, if that is a put or delete.
-    pub(super) fn of(commit_ts: Timestamp, record: &WriteRef<'_>) -> Option<Self> {
+    pub(super) fn of(
+        commit_ts: Timestamp,
+        record: &WriteRef<'_>,
+        deadline: Option<Timestamp>,
+    ) -> Option<Self> {
         let value = match (record.kind, record.short_value) {
             (WriteKind::Put, Some(short)) => Value::Known(Bytes::copy_from_slice(short)),
             (WriteKind::Put, None) => Value::Stored(record.start_ts),
             (WriteKind::Delete, _) => Value::Absent,
             (WriteKind::Lock | WriteKind::Rollback, _) => return None,
         };
-        Some(Self { commit_ts, value })
+        Some(Self { commit_ts, value, expiry: deadline.map(|it| Expiry::At(it.physical_ms())) })
     }
 
-    fn exists(&self) -> bool {
+    /// The deadline of a committed version.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.expiry.map(|expiry| expiry.deadline(self.commit_ts))
+    }
+
+    /// This committed version as the transaction `start_ts` sees it. An expired value is a deletion at its deadline.
+    pub(super) fn seen_by(&self, start_ts: Timestamp) -> Self {
+        match self.deadline().filter(|it| has_expired(Some(*it), start_ts.max(self.commit_ts))) {
+            Some(deadline) => Self { commit_ts: deadline.max(self.commit_ts), ..Self::default() },
+            None => self.clone(),
+        }
+    }
+
+    pub(super) fn exists(&self) -> bool {
         !matches!(self.value, Value::Absent)
     }
 
@@ -143,7 +200,7 @@ impl Version {
             Value::Known(value) => Some(value.clone()),
             Value::Stored(start_ts) => Some(load_value(view, encoded, *start_ts, None)?),
         };
-        Ok(State { value, version: self.number() })
+        Ok(State { value, version: self.number(), expiry: self.expiry })
     }
 }
 
@@ -184,19 +241,40 @@ impl Step {
         Ok(None)
     }
 
-    /// The value that the changes make of `value`.
-    pub(super) fn change(&self, value: &Value) -> Result<Value, Reason> {
-        self.changes.iter().try_fold(value.clone(), |value, change| {
-            let integer = match change {
-                Change::Put(new) => return Ok(Value::Known(new.clone())),
-                Change::Delete => return Ok(Value::Absent),
-                Change::Add(delta) => {
-                    value.integer()?.unwrap_or(0).checked_add(*delta).ok_or(Reason::Overflow)?
+    /// True if its outcome depends on the key's value.
+    pub(super) fn sees_value(&self) -> bool {
+        let first = self.changes.first().map(|change| change.parts().0);
+        let overwrites = matches!(first, Some(Change::Put(_) | Change::Delete));
+        !overwrites || !self.conditions.is_empty()
+    }
+
+    /// What the changes make of `before`. It keeps the commit timestamp.
+    pub(super) fn change(&self, before: &Version) -> Result<Version, Reason> {
+        let commit_ts = before.commit_ts;
+        self.changes.iter().try_fold(before.clone(), |Version { value, expiry, .. }, change| {
+            let (change, ttl) = change.parts();
+            let kept = if matches!(value, Value::Absent) { ttl } else { expiry };
+            let add = |found: i64, delta| found.checked_add(delta).ok_or(Reason::Overflow);
+            let (integer, expiry) = match change {
+                Change::Put(new) => {
+                    return Ok(Version {
+                        commit_ts,
+                        value: Value::Known(new.clone()),
+                        expiry: ttl,
+                    });
                 }
-                Change::Min(bound) => value.integer()?.map_or(*bound, |found| found.min(*bound)),
-                Change::Max(bound) => value.integer()?.map_or(*bound, |found| found.max(*bound)),
+                Change::Delete | Change::DeleteExpired => {
+                    return Ok(Version { commit_ts, ..Version::default() });
+                }
+                Change::Add(delta) => (add(value.integer()?.unwrap_or(0), *delta)?, kept),
+                Change::Min(bound) => (value.integer()?.map_or(*bound, |it| it.min(*bound)), kept),
+                Change::Max(bound) => (value.integer()?.map_or(*bound, |it| it.max(*bound)), kept),
+                // The time to live is the entry's.
+                Change::Append(_) => (add(value.count()? as i64, 1)?, expiry),
+                Change::Expiring(..) => return Err(Reason::NotInteger),
             };
-            Ok(Value::Known(integer.to_string().into()))
+            let expiry = expiry.filter(|_| !mutant!("add-drops-deadline"));
+            Ok(Version { commit_ts, value: Value::Known(integer.to_string().into()), expiry })
         })
     }
 }

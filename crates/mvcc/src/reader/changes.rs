@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cribwork_types::{Cf, KeyRange, Timestamp, key, mutant};
 
 use crate::reader::versions::load_value;
-use crate::{Lock, LockKind, MvccError, ReadView, WriteKind, WriteRef};
+use crate::{Lock, LockKind, MvccError, ReadView, WriteKind, WriteRef, deadline_of};
 
 /// A committed put or deletion.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,10 +79,16 @@ pub fn scan_changes(
     view: &dyn ReadView,
     scan: &ChangeScan,
 ) -> Result<(Vec<Change>, Option<Bytes>), MvccError> {
-    scan_changes_in(view, scan, std::slice::from_ref(&scan.span))
+    let (changes, next) = scan_changes_in(view, scan, std::slice::from_ref(&scan.span))?;
+    Ok((changes.into_iter().map(|(change, _)| change).collect(), next))
 }
 
-/// Like [`scan_changes`], but reads only `spans`, which are in order and lie within the scan's span.
+/// A change, and the deadline of its value.
+#[doc(hidden)]
+pub type DatedChange = (Change, Option<Timestamp>);
+
+/// Like [`scan_changes`], but reads only `spans`, which are in order and lie within the scan's span. Also returns the
+/// deadlines.
 ///
 /// # Errors
 /// [`MvccError`] if the store failed.
@@ -91,7 +97,7 @@ pub fn scan_changes_in(
     view: &dyn ReadView,
     scan: &ChangeScan,
     spans: &[KeyRange],
-) -> Result<(Vec<Change>, Option<Bytes>), MvccError> {
+) -> Result<(Vec<DatedChange>, Option<Bytes>), MvccError> {
     let mut page = Page::default();
     for span in spans.iter().filter(|span| !span.is_empty()) {
         if page.is_full(scan) {
@@ -120,7 +126,7 @@ pub fn scan_changes_in(
 /// What a scan has found so far, and what counts against its limits.
 #[derive(Default)]
 struct Page {
-    changes: Vec<Change>,
+    changes: Vec<DatedChange>,
     records: usize,
     bytes: usize,
 }
@@ -144,7 +150,7 @@ impl Page {
             && let Some(change) = Change::read(view, stored_key, record)?
         {
             self.bytes += change.bytes();
-            self.changes.push(change);
+            self.changes.push((change, deadline_of(record)));
         }
         Ok(())
     }

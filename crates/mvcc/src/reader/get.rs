@@ -4,6 +4,8 @@ use bytes::Bytes;
 use cribwork_types::{Timestamp, key};
 
 use super::versions::{Versions, load_lock, load_value};
+use crate::record::expiry::has_expired;
+use crate::record::stored::Stored;
 use crate::{
     KeyError, Lock, LockInfo, LockKind, LockVerdict, MvccError, ReadOptions, ReadView, WriteKind,
 };
@@ -27,6 +29,21 @@ impl ReadItem {
     }
 }
 
+/// An item, and the deadline of its value.
+#[doc(hidden)]
+pub type Dated = (ReadItem, Option<Timestamp>);
+
+/// The value that a read has found.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FoundVersion {
+    pub value: Bytes,
+    /// Zero if the value was read from a lock.
+    pub commit_ts: Timestamp,
+    /// A read at `MAX` finds a value whatever its deadline. Its caller must then read again at a real timestamp.
+    pub deadline: Option<Timestamp>,
+}
+
 /// Reads at any timestamp over one view. For a read at `ts` the view must have been taken after every
 /// commit at or below `ts` that is not protected by a lock in it.
 #[derive(Clone, Copy)]
@@ -46,18 +63,24 @@ pub struct KnownTxn {
 }
 
 /// As [`Lock::verdict`], but a lock that blocks gets the verdict of its transaction if that is `known`.
+///
+/// A committed lock with an expiry still blocks, because its deadline may depend on the unknown commit timestamp.
 pub(crate) fn verdict_of(
-    lock: &Lock,
+    lock: &Stored<Lock>,
     key: &[u8],
     ts: Timestamp,
     options: &ReadOptions,
     known: &[KnownTxn],
 ) -> LockVerdict {
     let is_owner = |txn: &&KnownTxn| txn.start_ts == lock.start_ts && txn.primary == lock.primary;
-    match lock.verdict(key, ts, options) {
+    let verdict = match lock.verdict(key, ts, options) {
         LockVerdict::Blocked => {
             known.iter().find(is_owner).map_or(LockVerdict::Blocked, |txn| txn.verdict)
         }
+        verdict => verdict,
+    };
+    match verdict {
+        LockVerdict::Committed if lock.expiry().is_some() => LockVerdict::Blocked,
         verdict => verdict,
     }
 }
@@ -74,8 +97,8 @@ impl<'v> Reader<'v> {
         Self { known, ..self }
     }
 
-    /// The value of `key` (plain) at `ts`: its newest put or delete with `commit_ts <= ts`. `MAX` reads the newest
-    /// version.
+    /// The value of `key` (plain) at `ts`: its newest put or delete with `commit_ts <= ts`, unless that has
+    /// expired. `MAX` reads the newest version.
     ///
     /// # Errors
     /// [`KeyError::Locked`] in [`MvccError::Key`] if a lock blocks the read. Otherwise a storage error.
@@ -99,6 +122,20 @@ impl<'v> Reader<'v> {
         ts: Timestamp,
         options: &ReadOptions,
     ) -> Result<Option<(Bytes, Timestamp)>, MvccError> {
+        Ok(self.find(key, ts, options)?.map(|found| (found.value, found.commit_ts)))
+    }
+
+    /// Like [`Reader::get_version`], but also returns the deadline.
+    ///
+    /// # Errors
+    /// As [`Reader::get`].
+    #[doc(hidden)]
+    pub fn find(
+        &self,
+        key: &[u8],
+        ts: Timestamp,
+        options: &ReadOptions,
+    ) -> Result<Option<FoundVersion>, MvccError> {
         let mut versions = Versions::of(self.view, std::iter::once(key));
         match self.read_key(&mut versions, key, ts, options)? {
             Found::Value(value) => Ok(value),
@@ -131,6 +168,22 @@ impl<'v> Reader<'v> {
         options: &ReadOptions,
         bytes_max: usize,
     ) -> Result<(Vec<ReadItem>, usize), MvccError> {
+        let (items, done) = self.batch_get_dated(keys, ts, options, bytes_max)?;
+        Ok((items.into_iter().map(|(item, _)| item).collect(), done))
+    }
+
+    /// As [`Reader::batch_get_within`], with the deadlines.
+    ///
+    /// # Errors
+    /// As [`Reader::batch_get`].
+    #[doc(hidden)]
+    pub fn batch_get_dated(
+        &self,
+        keys: &[Bytes],
+        ts: Timestamp,
+        options: &ReadOptions,
+        bytes_max: usize,
+    ) -> Result<(Vec<Dated>, usize), MvccError> {
         let mut versions = Versions::of(self.view, keys.iter().map(|key| &key[..]));
         let mut items = Vec::with_capacity(keys.len());
         let mut bytes = 0;
@@ -139,11 +192,11 @@ impl<'v> Reader<'v> {
                 return Ok((items, done));
             }
             let item = match self.read_key(&mut versions, key, ts, options)? {
-                Found::Value(Some((value, _))) => ReadItem::Pair(key.clone(), value),
+                Found::Value(Some(it)) => (ReadItem::Pair(key.clone(), it.value), it.deadline),
                 Found::Value(None) => continue,
-                Found::Locked(lock) => ReadItem::Locked(lock),
+                Found::Locked(lock) => (ReadItem::Locked(lock), None),
             };
-            bytes += item.bytes();
+            bytes += item.0.bytes();
             items.push(item);
         }
         Ok((items, keys.len()))
@@ -162,7 +215,8 @@ impl<'v> Reader<'v> {
                 LockVerdict::Pass => {}
                 LockVerdict::Committed => {
                     let value = lock_value(self.view, &encoded, lock.into_base())?;
-                    return Ok(Found::Value(value.map(|value| (value, Timestamp::ZERO))));
+                    let found = value.map(|value| FoundVersion { value, ..Default::default() });
+                    return Ok(Found::Value(found));
                 }
                 LockVerdict::Blocked => {
                     return Ok(Found::Locked(Box::new(lock.info(Bytes::copy_from_slice(key)))));
@@ -174,9 +228,13 @@ impl<'v> Reader<'v> {
             let (commit_ts, record) = versions.record()?;
             match record.kind {
                 WriteKind::Put => {
+                    let deadline = versions.deadline();
+                    if has_expired(deadline, ts) {
+                        break;
+                    }
                     let short = record.short_value.map(Bytes::copy_from_slice);
                     let value = load_value(self.view, &encoded, record.start_ts, short)?;
-                    return Ok(Found::Value(Some((value, commit_ts))));
+                    return Ok(Found::Value(Some(FoundVersion { value, commit_ts, deadline })));
                 }
                 WriteKind::Delete => break,
                 WriteKind::Lock | WriteKind::Rollback => more = versions.towards_change()?,
@@ -187,8 +245,7 @@ impl<'v> Reader<'v> {
 }
 
 enum Found {
-    /// The value and its commit timestamp.
-    Value(Option<(Bytes, Timestamp)>),
+    Value(Option<FoundVersion>),
     Locked(Box<LockInfo>),
 }
 

@@ -9,9 +9,11 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use cribwork_types::{Cf, Timestamp, key};
 
-use super::get::{KnownTxn, lock_value, verdict_of};
+use super::get::{Dated, KnownTxn, lock_value, verdict_of};
 use super::versions::{is_version_of, load_value, versioned};
 use crate::key_span::after_versions;
+use crate::record::expiry::{deadline_of, has_expired};
+use crate::record::stored::Stored;
 use crate::{
     KeySpan, Lock, LockVerdict, MvccError, ReadItem, ReadOptions, ReadView, Reader, ViewCursor,
     WriteKind, WriteRef,
@@ -59,7 +61,24 @@ impl Reader<'_> {
         options: &ReadOptions,
         bytes_max: usize,
     ) -> Result<Vec<ReadItem>, MvccError> {
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let items = self.scan_dated(span, scan, options, bytes_max)?;
+        Ok(items.into_iter().map(|(item, _)| item).collect())
+    }
+
+    /// As [`Reader::scan_within`], with the deadlines.
+    ///
+    /// # Errors
+    /// [`MvccError`] if the store failed.
+    #[doc(hidden)]
+    pub fn scan_dated(
+        &self,
+        span: &KeySpan,
+        scan: &ScanOptions,
+        options: &ReadOptions,
+        bytes_max: usize,
+    ) -> Result<Vec<Dated>, MvccError> {
+        let mut items = Vec::new();
+        let mut bytes = 0;
         if span.is_empty() || scan.limit == 0 {
             return Ok(items);
         }
@@ -67,11 +86,18 @@ impl Reader<'_> {
         scanner.known = self.known;
         while items.len() < scan.limit && bytes < bytes_max && scanner.next_key()? {
             let item = scanner.read_key()?;
-            bytes += item.as_ref().map_or(0, ReadItem::bytes);
+            bytes += item.as_ref().map_or(0, |(item, _)| item.bytes());
             items.extend(item);
         }
         Ok(items)
     }
+}
+
+/// A put that is visible, before its long value is read.
+struct Put {
+    start_ts: Timestamp,
+    short_value: Option<Bytes>,
+    deadline: Option<Timestamp>,
 }
 
 /// A cursor and whether it is on a key.
@@ -155,39 +181,40 @@ impl<'v> Scanner<'v> {
     }
 
     /// The lock on the current key, if any. Call at most once per key.
-    pub(crate) fn take_lock(&mut self) -> Result<Option<Lock>, MvccError> {
+    pub(crate) fn take_lock(&mut self) -> Result<Option<Stored<Lock>>, MvccError> {
         if !self.has_lock {
             return Ok(None);
         }
-        let lock = Lock::decode(Bytes::copy_from_slice(self.locks.cursor.value()))?;
+        let lock = Stored::<Lock>::decode(Bytes::copy_from_slice(self.locks.cursor.value()))?;
         self.locks.advance(self.scan.reverse)?;
         Ok(Some(lock))
     }
 
     /// Reads the current key, and moves both cursors past it.
-    fn read_key(&mut self) -> Result<Option<ReadItem>, MvccError> {
+    fn read_key(&mut self) -> Result<Option<Dated>, MvccError> {
         if let Some(lock) = self.take_lock()? {
             let plain = Bytes::from(key::decode(&self.current)?);
             match verdict_of(&lock, &plain, self.scan.ts, self.options, self.known) {
                 LockVerdict::Pass => {}
                 LockVerdict::Committed => {
                     self.leave_key()?;
-                    let value = lock_value(self.view, &self.current, lock)?;
-                    return Ok(value.map(|value| self.pair(plain, value)));
+                    let value = lock_value(self.view, &self.current, lock.into_base())?;
+                    return Ok(value.map(|value| (self.pair(plain, value), None)));
                 }
                 LockVerdict::Blocked => {
                     self.leave_key()?;
-                    return Ok(Some(ReadItem::Locked(Box::new(lock.info(plain)))));
+                    return Ok(Some((ReadItem::Locked(Box::new(lock.info(plain))), None)));
                 }
             }
         }
-        let value = match self.scan.reverse {
+        let put = match self.scan.reverse {
             false => self.visible()?,
             true => self.visible_from_oldest()?,
         };
         self.leave_key()?;
-        let Some(value) = value else { return Ok(None) };
-        Ok(Some(self.pair(Bytes::from(key::decode(&self.current)?), value)))
+        let Some(Put { start_ts, short_value, deadline }) = put else { return Ok(None) };
+        let value = load_value(self.view, &self.current, start_ts, short_value)?;
+        Ok(Some((self.pair(Bytes::from(key::decode(&self.current)?), value), deadline)))
     }
 
     fn pair(&self, plain: Bytes, value: Bytes) -> ReadItem {
@@ -205,9 +232,23 @@ impl<'v> Scanner<'v> {
         Ok((commit_ts, WriteRef::decode(self.writes.cursor.value())?))
     }
 
+    /// The deadline of the record under the cursor.
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        deadline_of(self.writes.cursor.value())
+    }
+
     /// To the next older record, which may be of another key.
     pub(crate) fn older(&mut self) -> Result<(), MvccError> {
         self.writes.advance(false)
+    }
+
+    /// From a lock or rollback record towards the next older put or delete: straight to it if the record names it.
+    pub(crate) fn towards_change(&mut self) -> Result<(), MvccError> {
+        let (ts, record) = self.record()?;
+        match record.last_change().filter(|last| *last < ts) {
+            Some(last) => self.seek_version(last),
+            None => self.older(),
+        }
     }
 
     /// From the newest record of the current key to the newest one at or below the snapshot.
@@ -226,36 +267,30 @@ impl<'v> Scanner<'v> {
     }
 
     /// The value at the snapshot, searching from the cursor towards older versions.
-    fn visible(&mut self) -> Result<Option<Bytes>, MvccError> {
+    fn visible(&mut self) -> Result<Option<Put>, MvccError> {
         self.skip_newer()?;
         while self.on_current() {
-            let (ts, record) = self.record()?;
+            let (_, record) = self.record()?;
             match record.kind {
-                WriteKind::Put => {
-                    let (start_ts, short) = (record.start_ts, self.copy_short(&record));
-                    return self.value(start_ts, short).map(Some);
-                }
+                WriteKind::Put => return Ok(self.unless_expired(&record)),
                 WriteKind::Delete => return Ok(None),
-                WriteKind::Lock | WriteKind::Rollback => match record.last_change() {
-                    Some(last) if last < ts => self.seek_version(last)?,
-                    _ => self.older()?,
-                },
+                WriteKind::Lock | WriteKind::Rollback => self.towards_change()?,
             }
         }
         Ok(None)
     }
 
     /// The same for a reverse scan, where the cursor starts on the oldest version.
-    fn visible_from_oldest(&mut self) -> Result<Option<Bytes>, MvccError> {
-        let mut newest: Option<(Timestamp, Option<Bytes>)> = None;
+    fn visible_from_oldest(&mut self) -> Result<Option<Put>, MvccError> {
+        let mut newest = None;
         for _ in 0..STEPS_BEFORE_SEEK {
             let done = !self.on_current() || self.record()?.0 > self.scan.ts;
             if done {
-                return newest.map(|(start_ts, short)| self.value(start_ts, short)).transpose();
+                return Ok(newest);
             }
             let (_, record) = self.record()?;
             match record.kind {
-                WriteKind::Put => newest = Some((record.start_ts, self.copy_short(&record))),
+                WriteKind::Put => newest = self.unless_expired(&record),
                 WriteKind::Delete => newest = None,
                 WriteKind::Lock | WriteKind::Rollback => {}
             }
@@ -294,14 +329,14 @@ impl<'v> Scanner<'v> {
         Ok(())
     }
 
-    fn copy_short(&self, record: &WriteRef<'_>) -> Option<Bytes> {
-        match self.scan.key_only {
+    /// The put under the cursor, if the snapshot still sees it.
+    fn unless_expired(&self, record: &WriteRef<'_>) -> Option<Put> {
+        let deadline = self.deadline();
+        let short_value = match self.scan.key_only {
             true => Some(Bytes::new()),
             false => record.short_value.map(Bytes::copy_from_slice),
-        }
-    }
-
-    fn value(&self, start_ts: Timestamp, short: Option<Bytes>) -> Result<Bytes, MvccError> {
-        load_value(self.view, &self.current, start_ts, short)
+        };
+        let put = Put { start_ts: record.start_ts, short_value, deadline };
+        (!has_expired(deadline, self.scan.ts)).then_some(put)
     }
 }

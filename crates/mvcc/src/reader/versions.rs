@@ -5,6 +5,7 @@ use bytes::Bytes;
 use cribwork_types::{Cf, CodecError, KeyRange, Timestamp, key};
 
 use crate::key_span::span_of_keys;
+use crate::record::expiry::{deadline_of, has_expired};
 use crate::record::receipt::{self, Receipt};
 use crate::record::stored::Stored;
 use crate::{Lock, MvccError, ReadView, ViewCursor, WriteKind, WriteRecord, WriteRef};
@@ -21,11 +22,19 @@ pub(crate) enum TxnRecord {
 
 /// The newest put or delete of a key.
 pub(crate) struct Latest {
-    pub(crate) exists: bool,
+    is_put: bool,
+    pub(crate) deadline: Option<Timestamp>,
     pub(crate) start_ts: Timestamp,
     pub(crate) commit_ts: Timestamp,
     /// The value, if the record holds it.
     pub(crate) short_value: Option<Bytes>,
+}
+
+impl Latest {
+    /// True if it is a value that has not expired at `ts`.
+    pub(crate) fn exists_at(&self, ts: Timestamp) -> bool {
+        self.is_put && !has_expired(self.deadline, ts)
+    }
 }
 
 /// What a prewrite must know about a key.
@@ -100,6 +109,11 @@ impl<'v> Versions<'v> {
         Ok(Stored::<WriteRecord>::decode(cursor.value())?)
     }
 
+    /// The deadline of the record under the cursor.
+    pub(crate) fn deadline(&self) -> Option<Timestamp> {
+        deadline_of(self.cursor.as_ref()?.value())
+    }
+
     /// The receipt of the record under the cursor.
     pub(crate) fn receipt(&self) -> Option<Receipt> {
         receipt::of(self.cursor.as_ref()?.value())
@@ -144,10 +158,13 @@ impl<'v> Versions<'v> {
             }
             let data = matches!(record.kind, WriteKind::Put | WriteKind::Delete);
             if data && history.latest.is_none() {
-                let exists = record.kind == WriteKind::Put;
-                let short_value = record.short_value.map(Bytes::copy_from_slice);
-                let start_ts = record.start_ts;
-                history.latest = Some(Latest { exists, start_ts, commit_ts, short_value });
+                history.latest = Some(Latest {
+                    is_put: record.kind == WriteKind::Put,
+                    deadline: self.deadline(),
+                    start_ts: record.start_ts,
+                    commit_ts,
+                    short_value: record.short_value.map(Bytes::copy_from_slice),
+                });
             }
             more =
                 if data || commit_ts > start_ts { self.older()? } else { self.towards_change()? };

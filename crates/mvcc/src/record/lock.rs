@@ -3,13 +3,14 @@
 //! Bytes: version 1, kind (`P`, `D`, `L` or `S`), flags (bit 0 short value follows, bit 1 async
 //! commit), then as 8 bytes each start timestamp, TTL, transaction size, for-update timestamp, minimum
 //! commit timestamp; the primary; the short value if flagged; the number of secondaries and each of
-//! them; perhaps a [receipt](super::receipt). Integers are big-endian, byte strings follow their length as `u32`.
+//! them; perhaps an [expiry](super::expiry) and a [receipt](super::receipt). Integers are big-endian, byte strings
+//! follow their length as `u32`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::codec::{Reader, put_bytes};
 use cribwork_types::{CodecError, Timestamp, mutant};
 
-use super::receipt;
+use super::{expiry, receipt};
 
 const VERSION: u8 = 1;
 const WHAT: &str = "lock";
@@ -130,7 +131,7 @@ impl Lock {
     /// # Errors
     /// [`CodecError`] if the bytes are not a lock.
     pub fn decode(mut bytes: Bytes) -> Result<Self, CodecError> {
-        bytes.truncate(receipt::start(&bytes));
+        bytes.truncate(expiry::start(&bytes));
         let mut reader = Reader::new(WHAT, bytes);
         reader.version(VERSION)?;
         let kind = match reader.u8()? {
@@ -141,7 +142,7 @@ impl Lock {
             _ => return Err(reader.malformed("unknown kind")),
         };
         let flags = reader.u8()?;
-        if flags & !(SHORT_VALUE | ASYNC_COMMIT | receipt::FLAG) != 0 {
+        if flags & !(SHORT_VALUE | ASYNC_COMMIT | receipt::FLAG | expiry::FLAG) != 0 {
             return Err(reader.malformed("unknown flag"));
         }
         let mut lock = Lock {

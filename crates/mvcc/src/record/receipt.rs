@@ -8,7 +8,7 @@ use bytes::Bytes;
 /// The id of a transaction, which its caller has chosen.
 pub type Receipt = [u8; 16];
 
-const FLAGS_AT: usize = 2;
+pub(super) const FLAGS_AT: usize = 2;
 pub(super) const FLAG: u8 = 1 << 2;
 
 /// The receipt of an encoded lock or record.

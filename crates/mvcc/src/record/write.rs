@@ -3,7 +3,7 @@
 //! Bytes: version 1, kind (`P`, `D`, `L` or `R`), flags, start timestamp (8 bytes, big-endian), then the value if flag
 //! bit 1 is set. Flag bit 0 marks an overlapped rollback: a transaction whose *start* timestamp equals this commit
 //! timestamp was rolled back, and its record would need the same key. That happens only when commit timestamps do not
-//! come from the timestamp oracle. A [receipt](super::receipt) may follow.
+//! come from the timestamp oracle. An [expiry](super::expiry) and a [receipt](super::receipt) may follow.
 //!
 //! A one-shot transaction gives lock and rollback records a value of 8 bytes: the commit timestamp of the key's last
 //! change. In a rollback record that also means that a step has failed on that version, unless a ninth byte follows.
@@ -12,7 +12,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use cribwork_types::{CodecError, Timestamp};
 
-use super::receipt;
+use super::{expiry, receipt};
 
 const VERSION: u8 = 1;
 const WHAT: &str = "write record";
@@ -128,7 +128,7 @@ impl<'b> WriteRef<'b> {
     /// [`CodecError`] if the bytes are not a record.
     pub fn decode(bytes: &'b [u8]) -> Result<Self, CodecError> {
         let malformed = |why| CodecError::Malformed { what: WHAT, why };
-        let (header, rest) = bytes[..receipt::start(bytes)]
+        let (header, rest) = bytes[..expiry::start(bytes)]
             .split_first_chunk::<HEADER_BYTES>()
             .ok_or(CodecError::Truncated { what: WHAT })?;
         let [version, kind, flags, start_ts @ ..] = *header;
@@ -142,7 +142,7 @@ impl<'b> WriteRef<'b> {
             b'R' => WriteKind::Rollback,
             _ => return Err(malformed("unknown kind")),
         };
-        if flags & !(OVERLAPPED_ROLLBACK | SHORT_VALUE | receipt::FLAG) != 0 {
+        if flags & !(OVERLAPPED_ROLLBACK | SHORT_VALUE | receipt::FLAG | expiry::FLAG) != 0 {
             return Err(malformed("unknown flag"));
         }
         let short_value = (flags & SHORT_VALUE != 0).then_some(rest);

@@ -144,6 +144,6 @@ pub(crate) fn put_commit(
         short_value,
         overlapped_rollback,
     });
-    batch.put(Cf::Write, at, record.encode());
+    batch.put(Cf::Write, at, record.committed_at(commit_ts).encode());
     Ok(())
 }

@@ -112,6 +112,19 @@ pub fn pessimistic_lock(
     view: &dyn ReadView,
     params: &PessimisticLockParams,
 ) -> Result<PessimisticLockOutcome, MvccError> {
+    pessimistic_lock_expiring(view, params).map(|(outcome, _)| outcome)
+}
+
+/// As [`pessimistic_lock`]. Also returns the indices of the keys whose values were found and have a deadline.
+///
+/// # Errors
+/// As [`pessimistic_lock`].
+#[doc(hidden)]
+pub fn pessimistic_lock_expiring(
+    view: &dyn ReadView,
+    params: &PessimisticLockParams,
+) -> Result<(PessimisticLockOutcome, Vec<usize>), MvccError> {
+    let mut expiring = Vec::new();
     let mut versions = Versions::of(view, params.keys.iter().map(|(key, _)| &key[..]));
     let mut outcome = PessimisticLockOutcome { batch: WriteBatch::new(), keys: Vec::new() };
     let mut locked = None;
@@ -140,11 +153,14 @@ pub fn pessimistic_lock(
         if !params.only_if_exists || row.exists {
             put_lock(params, encoded, own, row.conflict_ts, &mut outcome.batch);
         }
+        if row.exists && history.latest.is_some_and(|latest| latest.deadline.is_some()) {
+            expiring.push(outcome.keys.len());
+        }
         outcome.keys.push(row);
     }
     match locked {
         Some(error) => Err(error.into()),
-        None => Ok(outcome),
+        None => Ok((outcome, expiring)),
     }
 }
 
@@ -187,7 +203,8 @@ fn lock_key(
         // No conflict, or the transaction's own lock has kept other writers out.
         _ => {}
     }
-    if let Some(latest) = history.latest.as_ref().filter(|latest| latest.exists) {
+    let read_ts = row.conflict_ts.unwrap_or(params.for_update_ts);
+    if let Some(latest) = history.latest.as_ref().filter(|latest| latest.exists_at(read_ts)) {
         if must_be_absent {
             return Err(KeyError::AlreadyExist { key: key.clone() }.into());
         }

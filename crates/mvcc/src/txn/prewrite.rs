@@ -1,6 +1,9 @@
 //! Prewrite, the first phase of two-phase commit: locks every key and stores its value. Also async commit and 1PC.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
@@ -150,6 +153,20 @@ pub fn prewrite_bounded(
     params: &PrewriteParams,
     max_commit_ts: Timestamp,
 ) -> Result<PrewriteOutcome, MvccError> {
+    prewrite_expiring(view, params, max_commit_ts, &BTreeMap::new())
+}
+
+/// As [`prewrite_bounded`]. The values of the keys (plain) in `expiries` expire.
+///
+/// # Errors
+/// As [`prewrite`].
+#[doc(hidden)]
+pub fn prewrite_expiring(
+    view: &dyn ReadView,
+    params: &PrewriteParams,
+    max_commit_ts: Timestamp,
+    expiries: &BTreeMap<Bytes, Expiry>,
+) -> Result<PrewriteOutcome, MvccError> {
     let keys = params.mutations.iter().map(|mutation| &mutation.key[..]);
     let mut versions = Versions::of(view, keys);
     let mut locked = Vec::new();
@@ -200,7 +217,7 @@ pub fn prewrite_bounded(
         for (_, _, lock, _) in &mut locks {
             (lock.use_async_commit, lock.secondaries) = (false, Vec::new());
         }
-        let batch = write(view, params, locks, None)?;
+        let batch = write(view, params, locks, expiries, None)?;
         return Ok(PrewriteOutcome::Done {
             batch,
             min_commit_ts: Timestamp::ZERO,
@@ -208,7 +225,7 @@ pub fn prewrite_bounded(
         });
     }
     let (min_commit_ts, committed) = commit_point(params, &locks);
-    let batch = write(view, params, locks, committed)?;
+    let batch = write(view, params, locks, expiries, committed)?;
     Ok(PrewriteOutcome::Done { batch, min_commit_ts, committed })
 }
 
@@ -258,6 +275,7 @@ fn write(
     view: &dyn ReadView,
     params: &PrewriteParams,
     locks: Vec<Planned>,
+    expiries: &BTreeMap<Bytes, Expiry>,
     committed: Option<Timestamp>,
 ) -> Result<WriteBatch, MvccError> {
     let mut batch = WriteBatch::new();
@@ -266,16 +284,11 @@ fn write(
             let at = versioned(&encoded, params.start_ts);
             batch.put(Cf::Default, at, mutation.value.clone());
         }
+        let expiry = expiries.get(&mutation.key).filter(|_| lock.kind == LockKind::Put);
+        let lock = Stored::new(lock).with_expiry(expiry.copied());
         match committed {
             Some(commit_ts) => {
-                put_commit(
-                    view,
-                    &mut batch,
-                    &mutation.key,
-                    &encoded,
-                    Stored::new(lock),
-                    commit_ts,
-                )?;
+                put_commit(view, &mut batch, &mutation.key, &encoded, lock, commit_ts)?;
                 if found != Found::Nothing {
                     batch.delete(Cf::Lock, encoded);
                 }
@@ -391,7 +404,8 @@ fn check_history(
             return Ok(KeyOutcome::Refused(error));
         }
     }
-    let exists = history.latest.as_ref().is_some_and(|latest| latest.exists);
+    let read_ts = params.start_ts.max(params.for_update_ts);
+    let exists = history.latest.as_ref().is_some_and(|latest| latest.exists_at(read_ts));
     if must_be_absent && exists {
         return Ok(KeyOutcome::Refused(KeyError::AlreadyExist { key: mutation.key.clone() }));
     }

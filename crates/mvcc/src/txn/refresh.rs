@@ -9,7 +9,7 @@
 //! ```
 //!
 //! This is stricter than comparing values: rewriting the same value counts as a change, and so does deleting an absent
-//! key.
+//! key. So does the expiry of the value that was read.
 
 use bytes::Bytes;
 use cribwork_types::{KeyRange, Timestamp, key, mutant};
@@ -82,102 +82,182 @@ pub fn refresh(
     view: &dyn ReadView,
     params: &RefreshParams<'_>,
 ) -> Result<RefreshOutcome, MvccError> {
-    let mut outcome = RefreshOutcome::default();
+    refresh_at(view, params, params.to).map(|(outcome, _)| outcome)
+}
+
+/// As [`refresh`], but only the deadlines up to `now` have passed. Also returns the earliest later deadline of the values
+/// that were read.
+///
+/// # Errors
+/// As [`refresh`].
+#[doc(hidden)]
+pub fn refresh_at(
+    view: &dyn ReadView,
+    params: &RefreshParams<'_>,
+    now: Timestamp,
+) -> Result<(RefreshOutcome, Option<Timestamp>), MvccError> {
+    let mut checker = Checker { params, now, locks: Vec::new(), next_deadline: None };
+    let mut resume = None;
     let position = params.resume.clone().unwrap_or_default();
     let reads = params.reads.get(position.read..).unwrap_or_default();
     let within_reach = reads.iter().take(params.keys_max);
     let mut versions = Versions::of(view, within_reach.filter_map(ReadSpan::single_key));
-    let (mut begun, mut left) = (position.key, params.keys_max.max(1));
+    let mut begun = position.key;
+    let mut left = params.keys_max.max(1);
     for (number, read) in (position.read..).zip(reads) {
         if left == 0 {
-            outcome.resume = Some(RefreshPosition { read: number, key: None });
+            resume = Some(RefreshPosition { read: number, key: None });
             break;
         }
         if let Some(plain) = read.single_key() {
-            let encoded = key::encode(plain);
-            let lock = load_lock(view, &encoded)?;
-            outcome.locks.extend(lock.and_then(|lock| params.blocking_lock(plain, &lock)));
-            let mut more = versions.seek(&encoded, params.to)?;
-            while more && params.check_record(read.from, &encoded, versions.record()?)? {
-                more = versions.older()?;
-            }
+            checker.check_key(view, &mut versions, read.from, plain)?;
         } else {
             let start = begun.take().unwrap_or_else(|| read.keys.start.clone());
             let rest = KeyRange { start, end: read.keys.end.clone() };
-            let key = refresh_span(view, params, read.from, &rest, &mut left, &mut outcome.locks)?;
+            let key = checker.check_span(view, read.from, &rest, &mut left)?;
             if key.is_some() {
-                outcome.resume = Some(RefreshPosition { read: number, key });
+                resume = Some(RefreshPosition { read: number, key });
                 break;
             }
         }
         left = left.saturating_sub(1);
     }
-    Ok(outcome)
+    Ok((RefreshOutcome { locks: checker.locks, resume }, checker.next_deadline))
 }
 
-/// Checks up to `left` keys of an interval (plain). Returns the next key if there are more.
-fn refresh_span(
-    view: &dyn ReadView,
-    params: &RefreshParams<'_>,
-    from: Timestamp,
-    keys: &KeyRange,
-    left: &mut usize,
-    locks: &mut Vec<LockInfo>,
-) -> Result<Option<Bytes>, MvccError> {
-    let span = KeySpan::of(keys);
-    if span.is_empty() {
-        return Ok(None);
-    }
-    let scan = ScanOptions { ts: params.to, limit: *left, key_only: true, reverse: false };
-    let mut scanner = Scanner::start(view, &span, &scan, params.options)?;
-    while scanner.next_key()? {
-        if *left == 0 {
-            return Ok(Some(Bytes::from(key::decode(scanner.key())?)));
-        }
-        *left -= 1;
-        if let Some(lock) = scanner.take_lock()? {
-            locks.extend(params.blocking_lock(&key::decode(scanner.key())?, &lock));
-        }
-        scanner.skip_newer()?;
-        while scanner.on_current() && params.check_record(from, scanner.key(), scanner.record()?)? {
-            scanner.older()?;
-        }
-        scanner.leave_key()?;
-    }
-    Ok(None)
+/// One step of a refresh, and what it has found.
+struct Checker<'p> {
+    params: &'p RefreshParams<'p>,
+    now: Timestamp,
+    locks: Vec<LockInfo>,
+    next_deadline: Option<Timestamp>,
 }
 
-impl RefreshParams<'_> {
-    /// Describes the lock on `key` (plain) if it may commit a change at or below `to`.
-    fn blocking_lock(&self, key: &[u8], lock: &Lock) -> Option<LockInfo> {
-        let passes = lock.start_ts == self.start_ts
-            || lock.verdict(key, self.to, self.options) == LockVerdict::Pass
+/// What the check of a key does after one of its records.
+#[derive(PartialEq, Eq)]
+enum Next {
+    /// The next older record may be a change.
+    Older,
+    /// No older one is, but the version that was read is still to come.
+    VersionRead,
+    Done,
+}
+
+impl Checker<'_> {
+    fn check_key(
+        &mut self,
+        view: &dyn ReadView,
+        versions: &mut Versions<'_>,
+        from: Timestamp,
+        plain: &[u8],
+    ) -> Result<(), MvccError> {
+        let encoded = key::encode(plain);
+        if let Some(lock) = load_lock(view, &encoded)? {
+            self.check_lock(plain, &lock);
+        }
+        let mut more = versions.seek(&encoded, self.params.to)?;
+        while more {
+            more =
+                match self.check_record(from, &encoded, versions.record()?, versions.deadline())? {
+                    Next::Older => versions.older()?,
+                    Next::VersionRead => versions.towards_change()?,
+                    Next::Done => false,
+                };
+        }
+        Ok(())
+    }
+
+    /// Checks up to `left` keys of an interval (plain). Returns the next key if there are more.
+    fn check_span(
+        &mut self,
+        view: &dyn ReadView,
+        from: Timestamp,
+        keys: &KeyRange,
+        left: &mut usize,
+    ) -> Result<Option<Bytes>, MvccError> {
+        let span = KeySpan::of(keys);
+        if span.is_empty() {
+            return Ok(None);
+        }
+        let scan = ScanOptions { ts: self.params.to, limit: *left, key_only: true, reverse: false };
+        let mut scanner = Scanner::start(view, &span, &scan, self.params.options)?;
+        while scanner.next_key()? {
+            if *left == 0 {
+                return Ok(Some(Bytes::from(key::decode(scanner.key())?)));
+            }
+            *left -= 1;
+            if let Some(lock) = scanner.take_lock()? {
+                self.check_lock(&key::decode(scanner.key())?, &lock);
+            }
+            scanner.skip_newer()?;
+            while scanner.on_current() {
+                match self.check_record(
+                    from,
+                    scanner.key(),
+                    scanner.record()?,
+                    scanner.deadline(),
+                )? {
+                    Next::Older => scanner.older()?,
+                    Next::VersionRead => scanner.towards_change()?,
+                    Next::Done => break,
+                }
+            }
+            scanner.leave_key()?;
+        }
+        Ok(None)
+    }
+
+    /// Notes the lock on `key` (plain) if it may commit a change at or below `to`.
+    fn check_lock(&mut self, key: &[u8], lock: &Lock) {
+        let passes = lock.start_ts == self.params.start_ts
+            || lock.verdict(key, self.params.to, self.params.options) == LockVerdict::Pass
             || mutant!("refresh-through-locks");
-        (!passes).then(|| lock.info(Bytes::copy_from_slice(key)))
+        if !passes {
+            self.locks.push(lock.info(Bytes::copy_from_slice(key)));
+        }
     }
 
-    /// Checks a record at or below `to`, and returns whether older records need checking too. Fails if it is a change.
+    /// Checks a record at or below `to`. Fails if it is a change, or the value that was read and has expired since.
     fn check_record(
-        &self,
+        &mut self,
         from: Timestamp,
         encoded: &[u8],
         (commit_ts, record): (Timestamp, WriteRef<'_>),
-    ) -> Result<bool, MvccError> {
-        if commit_ts <= from {
-            return Ok(false);
+        deadline: Option<Timestamp>,
+    ) -> Result<Next, MvccError> {
+        let is_version = matches!(record.kind, WriteKind::Put | WriteKind::Delete);
+        if commit_ts > from {
+            if is_version && record.start_ts != self.params.start_ts {
+                return self.conflict(encoded, record.start_ts, commit_ts);
+            }
+            return Ok(if mutant!("refresh-newest-only") { Next::Done } else { Next::Older });
         }
-        let changes = matches!(record.kind, WriteKind::Put | WriteKind::Delete);
-        if changes && record.start_ts != self.start_ts {
-            return Err(KeyError::Conflict(Conflict {
-                start_ts: self.start_ts,
-                conflict_ts: record.start_ts,
-                conflict_commit_ts: commit_ts,
-                key: Bytes::from(key::decode(encoded)?),
-                primary: Bytes::new(),
-                reason: ConflictReason::Optimistic,
-            })
-            .into());
+        if !is_version {
+            return Ok(Next::VersionRead);
         }
-        Ok(!mutant!("refresh-newest-only"))
+        match deadline.filter(|deadline| *deadline > from && !mutant!("refresh-ignores-expiry")) {
+            Some(deadline) if deadline <= self.now => {
+                return self.conflict(encoded, record.start_ts, deadline);
+            }
+            later => self.next_deadline = self.next_deadline.into_iter().chain(later).min(),
+        }
+        Ok(Next::Done)
+    }
+
+    fn conflict(
+        &self,
+        encoded: &[u8],
+        conflict_ts: Timestamp,
+        conflict_commit_ts: Timestamp,
+    ) -> Result<Next, MvccError> {
+        let conflict = Conflict {
+            start_ts: self.params.start_ts,
+            conflict_ts,
+            conflict_commit_ts,
+            key: Bytes::from(key::decode(encoded)?),
+            primary: Bytes::new(),
+            reason: ConflictReason::Optimistic,
+        };
+        Err(KeyError::Conflict(conflict).into())
     }
 }

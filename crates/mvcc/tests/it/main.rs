@@ -5,6 +5,8 @@
 
 mod collect;
 mod cost;
+mod expiry;
+mod logs;
 mod model;
 mod one_shot;
 mod rules;

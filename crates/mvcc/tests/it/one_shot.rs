@@ -45,7 +45,7 @@ pub(crate) fn run_group(view: &mut MemoryView, group: &[OneShot]) -> Vec<Outcome
     evaluation.outcomes
 }
 
-fn run(view: &mut MemoryView, txn: &OneShot) -> Outcome {
+pub(crate) fn run(view: &mut MemoryView, txn: &OneShot) -> Outcome {
     run_group(view, from_ref(txn)).remove(0)
 }
 
@@ -54,12 +54,12 @@ fn set(view: &mut MemoryView, start: u64, key: &'static str, value: impl Into<By
     assert!(matches!(run(view, &one_phase(start, &[step])), Outcome::Committed { .. }));
 }
 
-fn get(view: &MemoryView, key: &str, ts: u64) -> Option<Bytes> {
+pub(crate) fn get(view: &MemoryView, key: &str, ts: u64) -> Option<Bytes> {
     Reader::new(view).get(key.as_bytes(), Timestamp(ts), &ReadOptions::default()).unwrap()
 }
 
 fn state(value: impl Into<Bytes>, version: u64) -> State {
-    State { value: Some(value.into()), version: Timestamp(version) }
+    State { value: Some(value.into()), version: Timestamp(version), expiry: None }
 }
 
 fn committed(commit_ts: u64, states: &[State]) -> Outcome {
@@ -215,6 +215,7 @@ fn parts_are_an_ordinary_async_commit() {
     let steps = [step("a", &[], &[Put(long())]), step("b", &[AtLeast(7)], &[])];
     let prewritten = |ts, states: &[State]| Outcome::Prewritten {
         min_commit_ts: Timestamp(ts),
+        commit_before: None,
         states: states.to_vec(),
     };
     assert_eq!(run(view, &part(10, &steps[..1])), prewritten(11, &[state(long(), 0)]));

@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 use super::client::Client;
 use super::harness::TestNode;
 
+mod applications;
 mod contention;
 mod one_round;
 
@@ -41,7 +42,7 @@ fn code(status: &Status) -> &str {
 }
 
 fn committed(commit_ts: u64, repeated: bool) -> Outcome {
-    Outcome::Committed(Committed { commit_ts, repeated })
+    Outcome::Committed(Committed { commit_ts, repeated, numbers: Vec::new() })
 }
 
 impl Fixture {
@@ -85,7 +86,7 @@ impl Fixture {
 
     fn commit_ts(&self, request: &CommitRequest) -> u64 {
         match self.commit(request) {
-            Ok(Outcome::Committed(Committed { commit_ts, repeated: false })) => commit_ts,
+            Ok(Outcome::Committed(Committed { commit_ts, repeated: false, .. })) => commit_ts,
             other => panic!("{other:?}"),
         }
     }
@@ -199,7 +200,10 @@ fn a_commit_waits_for_a_lock_in_what_it_read() {
 fn a_transaction_in_one_range_is_one_command_and_reads_are_none() {
     let f = Fixture::new(&[]);
     let (version, before) = (f.put("a", "1"), f.proposals());
-    assert_eq!(f.get("a"), KeyState { key: "a".into(), value: Some("1".into()), version });
+    assert_eq!(
+        f.get("a"),
+        KeyState { key: "a".into(), value: Some("1".into()), version, deadline_ms: 0 }
+    );
     let gets =
         ApplyRequest { gets: vec!["b".into(), "a".into(), "b".into()], ..Default::default() };
     let applied = f.node.wait(f.coordinator.clone().apply(gets)).unwrap().into_inner().outcome;

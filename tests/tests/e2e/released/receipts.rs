@@ -21,7 +21,11 @@ async fn repeat_commits(node: &Node, commits: &[Value]) {
     let mut coordinator = CoordinatorClient::connect(address).await.unwrap();
     for commit in commits {
         let outcome = coordinator.commit(request_of(commit)).await.unwrap().into_inner().outcome;
-        let first = Committed { commit_ts: commit["commit_ts"].as_u64().unwrap(), repeated: true };
+        let first = Committed {
+            commit_ts: commit["commit_ts"].as_u64().unwrap(),
+            repeated: true,
+            numbers: Vec::new(),
+        };
         assert_eq!(outcome, Some(Outcome::Committed(first)), "{commit}");
     }
 }

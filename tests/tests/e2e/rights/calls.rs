@@ -91,6 +91,7 @@ methods! {
     "cribwork.coordinator.Coordinator" {
         Read(coordinator::ReadRequest) -> coordinator::ReadResponse;
         Commit(coordinator::CommitRequest) -> coordinator::CommitResponse;
+        Wait(coordinator::WaitRequest) -> coordinator::WaitResponse;
         Apply(coordinator::ApplyRequest) -> coordinator::ApplyResponse;
     }
     "cribwork.feed.Feed" {

@@ -309,12 +309,19 @@ fn coordinated(f: &Fields, times: Times) -> Vec<Sample> {
         changes: vec![coordinator::Change { key: f.key("a/n2"), action: Some(Action::Add(1)) }],
         gets: vec![f.key("a/n3")],
         receipt: f.key("a/n4"),
-        keyspace: String::new(),
+        ..Default::default()
+    };
+    let wait = coordinator::WaitRequest {
+        read_ts: times.first,
+        read_keys: vec![f.key("a/n8")],
+        timeout_ms: 1,
+        ..Default::default()
     };
     let samples = [
         Sample::data(Need::TxnRead, "a/n5", read),
         Sample::data(Need::TxnWrite, "Committed", commit),
         Sample::data(Need::TxnWrite, "Applied", apply),
+        Sample::data(Need::TxnRead, "changed: false", wait),
     ];
     samples.map(|it| Sample { is_data: false, ..it }).into()
 }

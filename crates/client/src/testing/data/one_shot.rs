@@ -33,6 +33,9 @@ fn evaluate(step: &Step, before: &State) -> Result<Option<Bytes>, (Reason, u32)>
         value = match change.kind.clone().unwrap() {
             change::Kind::Put(value) => Some(value),
             change::Kind::Delete(_) => None,
+            change::Kind::Append(_) | change::Kind::Expiring(_) => {
+                panic!("the fake store has no logs and no deadlines")
+            }
             change::Kind::Add(n) => {
                 text(integer(&value)?.unwrap_or(0).checked_add(n).ok_or((Reason::Overflow, 0))?)
             }
@@ -48,7 +51,7 @@ impl Data {
         let value = self.read(key, at);
         let puts = self.writes.get(key).into_iter().flatten().filter(|it| it.op == Op::Put);
         let version = puts.map(|record| record.commit).filter(|ts| *ts <= at).max();
-        State { version: value.as_ref().and(version).unwrap_or(0), value }
+        State { version: value.as_ref().and(version).unwrap_or(0), value, ..Default::default() }
     }
 
     pub(super) fn one_shot(
@@ -59,7 +62,7 @@ impl Data {
         let start = request.start_version;
         let refuse = |error| kv::PrewriteResponse { errors: vec![error], ..Default::default() };
         let respond = |states, failure| kv::PrewriteResponse {
-            one_shot: Some(Outcome { states, failure }),
+            one_shot: Some(Outcome { states, failure, commit_before: 0 }),
             ..Default::default()
         };
         let records: Vec<_> =
@@ -94,7 +97,11 @@ impl Data {
             let commits = self.writes.get(&step.key).into_iter().flatten();
             least = commits.map(|record: &Record| record.commit).fold(least, u64::max);
             let version = if step.changes.is_empty() { before.version } else { 0 };
-            states.extend(step.returns.then(|| State { value: value.clone(), version }));
+            states.extend(step.returns.then(|| State {
+                value: value.clone(),
+                version,
+                ..Default::default()
+            }));
             values.push(value);
         }
         let least = self.lock_part(request, part, values, least + 1);

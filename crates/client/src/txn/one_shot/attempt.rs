@@ -25,11 +25,13 @@ use cribwork_proto::cribwork::steps::{Failure, Part, State, Step};
 use cribwork_proto::kvrpcpb::{CheckTxnStatusRequest, LockInfo, PrewriteRequest, PrewriteResponse};
 use cribwork_proto::one_shot::prewrite;
 use cribwork_router::Route;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::quirk::fires;
 use cribwork_types::{Timestamp, mutant};
 use futures_util::future::join_all;
 
-use super::outcome::{Applied, KeyState, lock_of, malformed};
+use super::logs::entry_keys;
+use super::outcome::{Applied, KeyState, lock_of, malformed, time_of};
 use super::reads::{Reads, fits};
 use crate::ClientError;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
@@ -59,8 +61,8 @@ pub(crate) struct Failed {
 }
 
 impl Failed {
-    fn of(reason: Reason, key: Bytes, version: Timestamp) -> Self {
-        let found = KeyState { key, value: None, version };
+    pub(super) fn of(reason: Reason, key: Bytes, version: Timestamp) -> Self {
+        let found = KeyState { key, value: None, version, deadline: None };
         Self { reason, index: 0, found, has_sought_receipt: false }
     }
 
@@ -104,6 +106,8 @@ pub(super) struct Waits<'w> {
     /// The start of the first attempt. The lock TTL counts from here, so it grows with each restart.
     pub(super) begun: Duration,
     in_key_order: bool,
+    /// Several parts must commit in two phases: the transaction sees a value that expires, or has grown.
+    pub(super) avoids_async_commit: bool,
     /// How long the next request waits for one holder, before the client checks whether that is alive.
     patience: Duration,
     /// Keys that different transactions have held. They may never be free at the same time.
@@ -114,7 +118,14 @@ pub(super) struct Waits<'w> {
 impl<'w> Waits<'w> {
     pub(super) fn new(begun: Duration, on_wait: OnWait<'w>) -> Self {
         let in_key_order = fires("one-shot-in-key-order", 8);
-        Self { begun, in_key_order, patience: DEADLOCK_WAIT, busy: BTreeSet::new(), on_wait }
+        Self {
+            begun,
+            in_key_order,
+            avoids_async_commit: false,
+            patience: DEADLOCK_WAIT,
+            busy: BTreeSet::new(),
+            on_wait,
+        }
     }
 
     /// Notes one busy key for each holder of `locks`. Returns true if that may divide a part.
@@ -148,6 +159,8 @@ pub(super) struct Attempt<'a, 'w> {
     accepted: Vec<Option<State>>,
     protocol: Protocol,
     min_commit_ts: u64,
+    /// The earliest deadline of the values that its parts have seen.
+    commit_before: Option<Timestamp>,
     /// Set once a store has reported the transaction as committed.
     commit_ts: Option<Timestamp>,
     /// When it stops waiting for other transactions, once it has met a lock while holding its own.
@@ -176,6 +189,7 @@ impl<'a, 'w> Attempt<'a, 'w> {
             accepted,
             protocol,
             min_commit_ts: 0,
+            commit_before: None,
             commit_ts: None,
             releases_at: None,
         }
@@ -244,15 +258,17 @@ impl<'a, 'w> Attempt<'a, 'w> {
     }
 
     /// Refreshes the reads and commits the primary, once every key is locked.
-    async fn second_phase(&self, call: &mut Call) -> Result<Applied, ClientError> {
+    async fn second_phase(&mut self, call: &mut Call) -> Result<Applied, ClientError> {
         // A lost 1PC would now find these locks.
         call.lost = false;
         let spans = self.reads.map(|it| it.spans.clone()).unwrap_or_default();
         let begun = self.waits.begun;
-        let committer = Committer::of_locked(self.core, self.start_ts, begun, self.keys(), spans);
-        let committer = committer.ok_or_else(|| malformed("it has no key"))?;
+        let keys = self.keys().chain(self.entry_keys());
+        let committer = Committer::of_locked(self.core, self.start_ts, begun, keys, spans);
+        let mut committer = committer.ok_or_else(|| malformed("it has no key"))?;
+        committer.commit_before = self.commit_before;
         let commit_ts = committer.run_second_phase(call, Timestamp(self.min_commit_ts)).await?;
-        Ok(Applied { commit_ts, keys: Vec::new(), repeated: false })
+        Ok(self.applied(commit_ts))
     }
 
     /// Sends parts until every step is accepted, or one has failed.
@@ -261,7 +277,8 @@ impl<'a, 'w> Attempt<'a, 'w> {
             let parts = self.next_parts(call).await?;
             let is_divided = parts.iter().any(|(_, part)| part.len() < self.steps.len());
             if is_divided && self.protocol == Protocol::OnePhase {
-                self.protocol = Protocol::Async;
+                let is_async = !self.waits.avoids_async_commit;
+                self.protocol = if is_async { Protocol::Async } else { Protocol::TwoPhase };
             }
             let sent_at = self.core.runtime.now();
             let sent = parts.iter().map(|(route, part)| {
@@ -304,7 +321,7 @@ impl<'a, 'w> Attempt<'a, 'w> {
     async fn next_parts(&self, call: &mut Call) -> Result<Vec<(Route, Range<usize>)>, ClientError> {
         let mut parts: Vec<(Route, Range<usize>)> = Vec::new();
         let mut has_busy_key = false;
-        let is_large = self.reads.is_some_and(|it| it.is_large);
+        let is_large = self.waits.avoids_async_commit || self.reads.is_some_and(|it| it.is_large);
         for (at, step) in self.steps.iter().enumerate() {
             if self.accepted[at].is_some() {
                 continue;
@@ -357,6 +374,15 @@ impl<'a, 'w> Attempt<'a, 'w> {
         self.steps.iter().map(|step| step.key.clone())
     }
 
+    /// The keys of the entries that the accepted steps have appended to logs. A leader locks them together with the
+    /// counter, so the primary of an async commit need not list them.
+    fn entry_keys(&self) -> impl Iterator<Item = Bytes> {
+        let steps = self.steps.iter().zip(&self.accepted);
+        steps.flat_map(|(step, state)| {
+            entry_keys(step, state.as_ref().and_then(|it| it.value.as_ref()))
+        })
+    }
+
     /// Records the response to `part`.
     fn note(
         &mut self,
@@ -392,6 +418,8 @@ impl<'a, 'w> Attempt<'a, 'w> {
             (0, _) => return Err(malformed("it has no commit timestamp")),
             (commit_ts, _) => self.commit_ts = Some(Timestamp(commit_ts)),
         }
+        let deadline = Some(Timestamp(outcome.commit_before)).filter(|it| *it != Timestamp::ZERO);
+        self.commit_before = self.commit_before.into_iter().chain(deadline).min();
         let mut states = outcome.states.into_iter();
         for at in part {
             let state = if self.steps[at].returns { states.next() } else { Some(State::default()) };
@@ -437,26 +465,35 @@ impl<'a, 'w> Attempt<'a, 'w> {
         if self.protocol == Protocol::Async {
             let txn = TxnId::new(self.start_ts, &self.steps[0].key);
             self.core.statuses.insert(txn, commit_ts.get());
-            let keys = self.keys().map(TxnKey).collect();
+            let keys = self.keys().chain(self.entry_keys()).map(TxnKey).collect();
             let urgent = self.waits.in_key_order;
             finish::commit(self.core, self.start_ts, commit_ts, keys, urgent).await;
         }
+        self.applied(commit_ts)
+    }
+
+    /// The result of a commit at `commit_ts`.
+    fn applied(&mut self, commit_ts: Timestamp) -> Applied {
         let states = self.steps.iter().zip(std::mem::take(&mut self.accepted));
         let returned = states.filter(|(step, _)| step.returns).map(|(step, state)| {
-            let mut state = KeyState::new(step.key.clone(), state.unwrap_or_default());
+            let state = state.unwrap_or_default();
+            let expiry = Expiry::of_fields(state.ttl_ms, state.deadline_ms);
+            let mut state = KeyState::new(step.key.clone(), state);
             if !step.changes.is_empty() && state.value.is_some() {
                 state.version = commit_ts;
+                state.deadline =
+                    expiry.and_then(|it| time_of(it.deadline(commit_ts).physical_ms()));
             }
             state
         });
-        Applied { commit_ts, keys: returned.collect(), repeated: false }
+        Applied { commit_ts, keys: returned.collect(), repeated: false, numbers: Vec::new() }
     }
 
     /// Starts to remove the locks of an attempt that can never commit. After a `lost` request, any key may have one.
     async fn roll_back(&self, lost: bool) {
         if self.protocol.takes_locks() {
             let locked = self.keys().zip(&self.accepted).filter(|(_, it)| lost || it.is_some());
-            let keys = locked.map(|(key, _)| TxnKey(key)).collect();
+            let keys = locked.map(|(key, _)| key).chain(self.entry_keys()).map(TxnKey).collect();
             finish::roll_back(self.core, self.start_ts, keys).await;
         }
     }

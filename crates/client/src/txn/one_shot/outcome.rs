@@ -1,10 +1,12 @@
 //! How a one-shot transaction ends: [`Applied`], [`Unmet`], or a refusal with a code of its own.
 
+use std::time::{Duration, SystemTime};
+
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::State;
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_proto::kvrpcpb::{KeyError, LockInfo};
-use cribwork_proto::one_shot::is_unknown_to_node;
+use cribwork_proto::one_shot::{is_too_new, is_unknown_to_node};
 use cribwork_types::Timestamp;
 use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
 
@@ -21,6 +23,8 @@ pub struct Applied {
     pub keys: Vec<KeyState>,
     /// True if an earlier call with the same receipt committed the transaction.
     pub repeated: bool,
+    /// The number of each `append`, in the order of the calls. A repeat has them for the setting `gc_life_time`.
+    pub numbers: Vec<u64>,
 }
 
 impl Applied {
@@ -63,11 +67,26 @@ pub struct KeyState {
     pub value: Option<Bytes>,
     /// The commit timestamp of the value; zero if the key is absent.
     pub version: Timestamp,
+    /// When the value expires.
+    pub deadline: Option<SystemTime>,
+}
+
+/// The time of a deadline on the wire, where 0 means none.
+pub(crate) fn time_of(deadline_ms: u64) -> Option<SystemTime> {
+    (deadline_ms != 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(deadline_ms))
 }
 
 impl KeyState {
     pub(super) fn new(key: Bytes, state: State) -> Self {
-        Self { key, value: state.value, version: Timestamp(state.version) }
+        let deadline = time_of(state.deadline_ms);
+        Self { key, value: state.value, version: Timestamp(state.version), deadline }
+    }
+
+    /// The deadline on the wire.
+    pub(crate) fn deadline_ms(&self) -> u64 {
+        let since_epoch =
+            self.deadline.and_then(|it| it.duration_since(SystemTime::UNIX_EPOCH).ok());
+        since_epoch.map_or(0, |it| it.as_millis() as u64)
     }
 }
 
@@ -95,7 +114,21 @@ pub(crate) fn not_evaluated(reason: Reason, key: &[u8]) -> ClientError {
             format!("key {key} takes the returned values over {ONE_SHOT_BYTES_MAX} bytes"),
             "nothing was changed; read large values from a snapshot instead",
         ),
-        Reason::Unmet | Reason::Repeated | Reason::Unspecified => ClientError::server(format!(
+        Reason::BadCounter => refusal(
+            "CW-LOG-COUNTER",
+            format!("the counter {key} of a log does not hold an integer of at least 0"),
+            "nothing was changed; write the number of the log's last entry there, as decimal text",
+        ),
+        Reason::EntryTaken => refusal(
+            "CW-LOG-ENTRY-TAKEN",
+            format!("the key of the next entry of the log with the counter {key} is in use"),
+            "nothing was changed; delete that key, or raise the counter to the last entry's number",
+        ),
+        Reason::Unmet
+        | Reason::Repeated
+        | Reason::Expiring
+        | Reason::LogDivided
+        | Reason::Unspecified => ClientError::server(format!(
             "key {key} was refused for a reason unknown to this client"
         )),
     }
@@ -119,10 +152,22 @@ pub(super) fn level_too_low() -> ClientError {
     error
 }
 
+/// The error for a cluster that cannot use expiry, logs and waiting yet.
+pub(crate) fn not_agreed() -> ClientError {
+    refusal(
+        "CW-SERVER-NOT-AGREED",
+        "expiry, logs and waiting cannot be used until all nodes support them".to_owned(),
+        "nothing was changed; upgrade all nodes, and turn the setting hold_features off",
+    )
+}
+
 /// As [`key_failure`], with clear errors for a cluster that has older nodes.
 pub(super) fn lock_of(error: KeyError) -> Result<LockInfo, ClientError> {
     if is_unknown_to_node(&error.abort) {
         return Err(unsupported());
+    }
+    if is_too_new(&error.abort) {
+        return Err(not_agreed());
     }
     if error.abort.contains("feature level") {
         return Err(level_too_low());

@@ -4,7 +4,7 @@
 //! keeps the caller's receipt, which such a repeat finds.
 
 use bytes::Bytes;
-use cribwork_proto::cribwork::steps::{Part, Step, change};
+use cribwork_proto::cribwork::steps::{Part, Step, condition};
 use cribwork_proto::cribwork::txn::ReadSpan;
 use cribwork_proto::one_shot::prewrite;
 use cribwork_types::Timestamp;
@@ -30,10 +30,13 @@ pub(crate) struct Reads {
 /// True if one part can hold `steps`, also in a keyspace.
 pub(crate) fn fits(steps: &[Step]) -> bool {
     let operations = steps.iter().map(|step| step.conditions.len() + step.changes.len());
-    let values = steps.iter().flat_map(|step| &step.changes).map(|it| match &it.kind {
-        Some(change::Kind::Put(value)) => value.len(),
+    let values =
+        steps.iter().flat_map(|step| step.changes.iter().map(|it| it.written_bytes(&step.key)));
+    let conditions = steps.iter().flat_map(|step| &step.conditions);
+    let values = values.chain(conditions.map(|it| match &it.kind {
+        Some(condition::Kind::Equals(value)) => value.len(),
         _ => 0,
-    });
+    }));
     let keys = steps.iter().map(|step| PREFIX_BYTES + step.key.len());
     steps.len() <= ONE_SHOT_KEYS_MAX
         && operations.sum::<usize>() <= ONE_SHOT_OPERATIONS_MAX

@@ -7,12 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_proto::cribwork::steps::Step;
 use cribwork_proto::cribwork::steps::failure::Reason;
+use cribwork_proto::cribwork::steps::{Change, Step, change};
 use cribwork_types::mutant;
 
 use super::attempt::{Failed, OnWait, Verdict};
-use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_evaluated};
+use super::logs::Appended;
+use super::outcome::{Applied, KeyState, Unmet, level_too_low, not_agreed, not_evaluated};
 use super::request::OneShot;
 use super::retry::run_attempts;
 use crate::routing::call::Call;
@@ -20,6 +21,7 @@ use crate::routing::core::Core;
 use crate::routing::request::Effect;
 use crate::txn::detached_commit::DetachedCommit;
 use crate::txn::limits::Limits;
+use crate::txn::read_ts::is_too_old;
 use crate::{ClientError, TransactionOptions};
 
 /// The value of the receipt of a committed transaction. That of a failed one is the reason and a number, such as
@@ -41,6 +43,8 @@ struct Plan<'w> {
     steps: Vec<Step>,
     condition_keys: Vec<Bytes>,
     receipt: Option<Bytes>,
+    receipt_ttl_ms: Option<u64>,
+    appended: Appended,
     on_wait: OnWait<'w>,
 }
 
@@ -63,8 +67,9 @@ pub(crate) async fn apply_to_end(
     Plan::of(one_shot, on_wait)?.run(core).await
 }
 
-fn with_receipt(one_shot: OneShot, key: &Bytes, text: String) -> OneShot {
-    one_shot.expect_absent(key).put(key, text)
+fn with_receipt(one_shot: OneShot, key: &Bytes, text: String, ttl_ms: Option<u64>) -> OneShot {
+    let put = Change::of(change::Kind::Put(text.into()), ttl_ms);
+    one_shot.expect_absent(key).with_change(key.clone(), put)
 }
 
 fn bad_receipt(key: &[u8], why: &str) -> ClientError {
@@ -74,17 +79,22 @@ fn bad_receipt(key: &[u8], why: &str) -> ClientError {
 impl<'w> Plan<'w> {
     fn of(one_shot: &OneShot, on_wait: OnWait<'w>) -> Result<Self, ClientError> {
         let receipt = one_shot.receipt_key().cloned();
+        let receipt_ttl_ms = one_shot.receipt_ttl_ms();
         let steps = match &receipt {
             None => one_shot.steps()?,
             Some(key) if one_shot.names(key) => {
                 return Err(bad_receipt(key, "is also used by the transaction"));
             }
-            Some(key) => with_receipt(one_shot.clone(), key, APPLIED.to_owned()).steps()?,
+            Some(key) => {
+                with_receipt(one_shot.clone(), key, APPLIED.to_owned(), receipt_ttl_ms).steps()?
+            }
         };
         Ok(Self {
             steps,
             condition_keys: one_shot.condition_keys().cloned().collect(),
             receipt,
+            receipt_ttl_ms,
+            appended: one_shot.appended(),
             on_wait,
         })
     }
@@ -98,10 +108,30 @@ impl<'w> Plan<'w> {
             (Err(error), _) => return Err(error),
         };
         match decision {
-            Decision::Applied(applied) => Ok(Ok(applied)),
+            Decision::Applied(applied) => Ok(Ok(self.numbered(core, applied).await?)),
             Decision::Unmet(unmet) => Ok(Err(unmet)),
             Decision::Rejected(error) => Err(error),
         }
+    }
+
+    /// Adds the numbers of the appends.
+    async fn numbered(
+        &self,
+        core: &Arc<Core>,
+        mut applied: Applied,
+    ) -> Result<Applied, ClientError> {
+        applied.numbers = match applied.repeated {
+            false => self.appended.take_numbers(&mut applied.keys),
+            true => match self.appended.read_numbers(core, applied.commit_ts).await {
+                Ok(numbers) => numbers,
+                Err(error) if is_too_old(&error) => Vec::new(),
+                Err(error) => {
+                    let why = format!("it has committed, but its numbers cannot be read: {error}");
+                    return Err(ClientError::Unknown { what: "apply", why });
+                }
+            },
+        };
+        Ok(applied)
     }
 
     /// Returns what the receipt `key` records, after this call has failed with `error`.
@@ -111,7 +141,10 @@ impl<'w> Plan<'w> {
         key: &Bytes,
         error: ClientError,
     ) -> Result<Decision, ClientError> {
-        if matches!(error, ClientError::Unknown { .. }) || error == level_too_low() {
+        if matches!(error, ClientError::Unknown { .. })
+            || error == level_too_low()
+            || error == not_agreed()
+        {
             return Err(error);
         }
         let steps = OneShot::new().expect_absent(key).steps()?;
@@ -145,7 +178,7 @@ impl<'w> Plan<'w> {
         let number = self.number_of(&failed)?;
         if let Some(key) = self.receipt.as_ref().filter(|_| !mutant!("receipt-forgets-failure")) {
             let text = format!("{} {number}", failed.reason.as_str_name());
-            let steps = with_receipt(OneShot::new(), key, text).steps()?;
+            let steps = with_receipt(OneShot::new(), key, text, self.receipt_ttl_ms).steps()?;
             let written =
                 Box::pin(run_attempts(core, &mut call, &steps, None, self.on_wait)).await?;
             if let Verdict::Failed(earlier) = written {
@@ -177,7 +210,12 @@ impl<'w> Plan<'w> {
         let text = String::from_utf8_lossy(receipt.value.as_deref().unwrap_or_default());
         if text == APPLIED {
             let commit_ts = receipt.version;
-            return Decision::Applied(Applied { commit_ts, keys: Vec::new(), repeated: true });
+            return Decision::Applied(Applied {
+                commit_ts,
+                keys: Vec::new(),
+                repeated: true,
+                numbers: Vec::new(),
+            });
         }
         self.recorded_failure(&text).unwrap_or_else(|| {
             let why = "exists, and is no receipt of this transaction";

@@ -1,14 +1,16 @@
 //! [`OneShot`]: the conditions and changes of a one-shot transaction, and their division into one step for each key.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::{Change, Condition, Step, change, condition};
-use cribwork_types::Timestamp;
 use cribwork_types::limits::{ONE_SHOT_BYTES_MAX, ONE_SHOT_KEYS_MAX, ONE_SHOT_OPERATIONS_MAX};
+use cribwork_types::{Timestamp, log_key};
 
+use super::logs::{Appended, check_unmixed, checked_counter};
 use crate::ClientError;
-use crate::validate::{check_at_most, checked_key, copied};
+use crate::validate::{check_at_most, checked_key, checked_ttl_ms, copied, ttl_millis};
 
 const WHAT: &str = "one-shot transaction";
 
@@ -20,9 +22,13 @@ const WHAT: &str = "one-shot transaction";
 #[must_use = "pass it to `Client::apply`"]
 pub struct OneShot {
     conditions: Vec<(Bytes, condition::Kind)>,
-    changes: Vec<(Bytes, change::Kind)>,
+    /// An append has the prefix of its log.
+    changes: Vec<(Bytes, Change)>,
     gets: Vec<Bytes>,
     receipt: Option<Bytes>,
+    receipt_ttl_ms: Option<u64>,
+    /// `expires_in` has followed something that cannot expire.
+    has_stray_ttl: bool,
 }
 
 impl OneShot {
@@ -81,6 +87,29 @@ impl OneShot {
         self.change(copied(key), change::Kind::Max(number))
     }
 
+    /// Appends `value` to the log whose keys start with `log`, such as a packed tuple. The entry's key is `log` followed
+    /// by its number as a tuple's integer. [`Applied::numbers`](crate::Applied::numbers) has that number.
+    pub fn append(self, log: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
+        self.change(copied(log), change::Kind::Append(copied(value)))
+    }
+
+    /// Makes the value of the last `put`, `append`, `add`, `min` or `max` expire, `ttl` after the commit. The last three
+    /// keep the deadline of a key that exists. `ttl` may be from a millisecond to ten years.
+    pub fn expires_in(mut self, ttl: Duration) -> Self {
+        let last = self.changes.last_mut().map(|(_, change)| change);
+        match last.and_then(|change| Some((change.action()?.clone(), change))) {
+            Some((change::Kind::Delete(_), _)) | None => self.has_stray_ttl = true,
+            Some((kind, change)) => *change = Change::of(kind, Some(ttl_millis(ttl))),
+        }
+        self
+    }
+
+    /// Makes the [receipt](Self::receipt) expire, `ttl` after the commit.
+    pub fn receipt_expires_in(mut self, ttl: Duration) -> Self {
+        self.receipt_ttl_ms = Some(ttl_millis(ttl));
+        self
+    }
+
     /// Returns the value and version that `key` has after the transaction.
     pub fn get(mut self, key: impl AsRef<[u8]>) -> Self {
         self.gets.push(copied(key));
@@ -95,14 +124,27 @@ impl OneShot {
         self
     }
 
-    fn condition(mut self, key: Bytes, kind: condition::Kind) -> Self {
+    pub(crate) fn condition(mut self, key: Bytes, kind: condition::Kind) -> Self {
         self.conditions.push((key, kind));
         self
     }
 
-    pub(crate) fn change(mut self, key: Bytes, kind: change::Kind) -> Self {
-        self.changes.push((key, kind));
+    fn change(self, key: Bytes, kind: change::Kind) -> Self {
+        self.with_change(key, Change::of(kind, None))
+    }
+
+    pub(crate) fn with_change(mut self, key: Bytes, change: Change) -> Self {
+        self.changes.push((key, change));
         self
+    }
+
+    pub(super) fn receipt_ttl_ms(&self) -> Option<u64> {
+        self.receipt_ttl_ms
+    }
+
+    pub(super) fn appended(&self) -> Appended {
+        let appends = self.changes.iter().filter(|(_, change)| change.entry().is_some());
+        Appended(appends.map(|(log, _)| log_key::counter(log)).collect())
     }
 
     pub(super) fn receipt_key(&self) -> Option<&Bytes> {
@@ -132,17 +174,20 @@ impl OneShot {
             }
             step_of(&mut steps, key)?.conditions.push(Condition { kind: Some(kind.clone()) });
         }
-        for (key, kind) in &self.changes {
-            let step = step_of(&mut steps, key)?;
-            match kind {
-                change::Kind::Put(value) => bytes += value.len(),
-                change::Kind::Delete(_) => {}
-                change::Kind::Add(_) | change::Kind::Min(_) | change::Kind::Max(_) => {
-                    step.returns = true;
-                }
-            }
-            step.changes.push(Change { kind: Some(kind.clone()) });
+        if self.has_stray_ttl {
+            let why = "`expires_in` must follow a put, append, add, min or max".to_owned();
+            return Err(ClientError::Invalid { what: WHAT, why });
         }
+        for (key, change) in &self.changes {
+            change.ttl_ms().map(checked_ttl_ms).transpose()?;
+            let key = if change.entry().is_some() { &checked_counter(key)? } else { key };
+            let step = step_of(&mut steps, key)?;
+            bytes += change.written_bytes(key);
+            step.returns |=
+                !matches!(change.action(), Some(change::Kind::Put(_) | change::Kind::Delete(_)));
+            step.changes.push(change.clone());
+        }
+        steps.values().try_for_each(check_unmixed)?;
         for key in &self.gets {
             step_of(&mut steps, key)?.returns = true;
         }

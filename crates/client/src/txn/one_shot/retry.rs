@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_proto::cribwork::steps::Step;
+use cribwork_proto::cribwork::steps::failure::Reason;
+use cribwork_types::Timestamp;
 
-use super::attempt::{Attempt, OnWait, Verdict, Waits};
-use super::outcome::level_too_low;
+use super::attempt::{Attempt, Failed, OnWait, Verdict, Waits};
+use super::logs::{DividedLogs, Finding};
+use super::outcome::{level_too_low, not_agreed};
 use super::reads::Reads;
 use crate::ClientError;
 use crate::routing::call::{Call, RetryDelay, RetryReason};
@@ -43,6 +46,17 @@ async fn take_turn<'c>(
     }
 }
 
+/// Returns `failed` unless another attempt may succeed.
+fn final_failure(failed: Failed, steps: &[Step], divided: &mut DividedLogs) -> Option<Failed> {
+    match divided.note(steps, (failed.reason, failed.index), &failed.found) {
+        Finding::Unrelated => Some(failed).filter(|it| it.reason != Reason::Expiring),
+        Finding::Outdated => None,
+        Finding::EntryTaken(counter) => {
+            Some(Failed::of(Reason::EntryTaken, counter, Timestamp::ZERO))
+        }
+    }
+}
+
 /// Retries the transaction until it commits, or ends with a failure that a retry cannot change.
 pub(crate) async fn run_attempts(
     core: &Arc<Core>,
@@ -55,6 +69,7 @@ pub(crate) async fn run_attempts(
     let mut waits = Waits::new(core.runtime.now(), on_wait);
     let mut obstacle = None;
     let mut has_given_way = false;
+    let mut divided = DividedLogs::default();
     loop {
         // Requests under an earlier start timestamp can have no effect.
         call.lost = false;
@@ -65,14 +80,27 @@ pub(crate) async fn run_attempts(
             let keys = steps.iter().map(|step| step.key.clone()).collect();
             Box::pin(core.wait_for_reservations(call, start_ts, keys)).await?;
         }
-        let mut attempt = Attempt::new(core, steps, reads, &mut waits, start_ts);
+        let with_entries = divided.steps(steps);
+        let sent = with_entries.as_deref().unwrap_or(steps);
+        let mut attempt = Attempt::new(core, sent, reads, &mut waits, start_ts);
         let error = match attempt.run(call).await {
+            Ok(Verdict::Failed(failed)) => match final_failure(failed, steps, &mut divided) {
+                Some(failed) => return Ok(Verdict::Failed(failed)),
+                None => {
+                    let why = "a value has expired, or a log has grown".to_owned();
+                    let is_again = std::mem::replace(&mut waits.avoids_async_commit, true);
+                    let delay = if is_again { RetryDelay::Grow } else { RetryDelay::None };
+                    let pause = call.pause(&*core.runtime, vec![RetryReason::new(delay, why)]);
+                    pause.await.map_err(ClientError::known_not_committed)?;
+                    continue;
+                }
+            },
             Ok(verdict) => return Ok(verdict),
             // It has waited until the deadline.
             Err(error @ ClientError::Locked { .. }) if !attempt.holds_locks() => return Err(error),
             Err(error) if reads.is_some() && is_too_old(&error) => return Err(error),
             Err(error) if error.is_transaction_retryable() => error,
-            Err(error) if error == level_too_low() => {
+            Err(error) if error == level_too_low() || error == not_agreed() => {
                 let reason = RetryReason::new(RetryDelay::Grow, error.to_string());
                 let is_over = core.runtime.now() >= waits.begun + LEVEL_WAIT;
                 match is_over || call.pause(&*core.runtime, vec![reason]).await.is_err() {

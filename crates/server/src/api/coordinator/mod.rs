@@ -17,6 +17,7 @@ mod origin;
 mod remote_reads;
 mod rights;
 mod service;
+mod waiters;
 
 pub(crate) use clients::Clients;
 pub(super) use service::CoordinatorService;

@@ -16,6 +16,7 @@ use tonic::{Code, Request};
 
 use super::rights::Coordinated;
 
+pub(super) const TOO_OLD: &str = "CW-TXN-TOO-OLD";
 /// A younger snapshot is not checked, which saves nearly all calls a round trip. Replacing a cluster takes longer.
 const CHECKED_AGE: Duration = Duration::from_secs(1);
 /// The check covers the keys that share at most this many bytes with those of the request.
@@ -25,7 +26,7 @@ const PREFIX_BYTES_MAX: usize = 256;
 pub(super) fn too_old(message: String) -> ServerError {
     ServerError::Remote {
         grpc: Code::FailedPrecondition,
-        code: "CW-TXN-TOO-OLD".to_owned(),
+        code: TOO_OLD.to_owned(),
         message,
         hint: "run the transaction again, unless the response to an earlier Commit was lost"
             .to_owned(),

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use cribwork_auth::{Access, Need, Rights, Space};
-use cribwork_proto::cribwork::coordinator::{ApplyRequest, CommitRequest, ReadRequest, Span};
+use cribwork_proto::cribwork::coordinator::change::Action;
+use cribwork_proto::cribwork::coordinator::{
+    ApplyRequest, Change, CommitRequest, Expiring, ReadRequest, Span, WaitRequest, expiring,
+};
 use cribwork_rpc::admission::Lane;
 use cribwork_types::keyspace::Prefix;
 use cribwork_types::limits::{ONE_SHOT_KEYS_MAX, READ_PAGE_BYTES};
-use cribwork_types::{KeyRange, mutant};
+use cribwork_types::{KeyRange, log_key, mutant};
 use prost::Message;
 
 /// A key that `Apply` locks and returns counts with this size, because its value is held until the response is sent.
@@ -37,11 +40,37 @@ impl Keys<'_> {
         self.rights.check_span(access, Space::Txn, &span.start, &span.end)
     }
 
+    /// An append writes the counter of its log, and an entry whose number is not known yet.
+    fn check_changes(&self, changes: &[Change]) -> Result<(), Need> {
+        let keys = changes.iter().filter(|change| !is_append(change)).map(|change| &change.key);
+        self.check(Access::Write, keys)?;
+        let logs = changes.iter().filter(|it| is_append(it) && !mutant!("append-unauthorized"));
+        logs.map(|change| log_key::span(&change.key)).try_for_each(|KeyRange { start, end }| {
+            self.check_span(Access::Write, Span { start, end })
+        })
+    }
+
     /// Checks that the user has `access` to all that a `Commit` has read.
     pub(super) fn check_reads(&self, access: Access, request: &CommitRequest) -> Result<(), Need> {
         self.check(access, request.read_keys.iter())?;
         request.read_spans.iter().try_for_each(|span| self.check_span(access, span.clone()))
     }
+}
+
+fn is_append(change: &Change) -> bool {
+    matches!(
+        change.action,
+        Some(
+            Action::Append(_)
+                | Action::Expiring(Expiring { action: Some(expiring::Action::Append(_)), .. })
+        )
+    )
+}
+
+/// True if one of `changes` needs [`FeatureLevel::APPLICATIONS`](cribwork_types::FeatureLevel::APPLICATIONS).
+pub(super) fn has_newer_action(changes: &[Change]) -> bool {
+    let mut actions = changes.iter().filter_map(|change| change.action.as_ref());
+    actions.any(|it| matches!(it, Action::Append(_) | Action::Expiring(_) | Action::Expect(_)))
 }
 
 fn bounds_of(span: Option<&Span>) -> [&[u8]; 2] {
@@ -125,7 +154,7 @@ impl Coordinated for CommitRequest {
 
     /// A conflict tells that a key has changed, and names it. So the reads need a right too.
     fn check(&self, keys: &Keys<'_>) -> Result<(), Need> {
-        keys.check(Access::Write, self.changes.iter().map(|change| &change.key))?;
+        keys.check_changes(&self.changes)?;
         if mutant!("commit-reads-unauthorized") {
             return Ok(());
         }
@@ -151,6 +180,37 @@ impl Coordinated for CommitRequest {
     }
 }
 
+impl Coordinated for WaitRequest {
+    fn keyspace(&self) -> &str {
+        &self.keyspace
+    }
+
+    fn check(&self, keys: &Keys<'_>) -> Result<(), Need> {
+        if mutant!("wait-unauthorized") {
+            return Ok(());
+        }
+        keys.check(Access::Read, self.read_keys.iter())?;
+        self.read_spans.iter().try_for_each(|span| keys.check_span(Access::Read, span.clone()))
+    }
+
+    fn memory(&self) -> usize {
+        (self.read_keys.len() + self.read_spans.len()) * STEP_BYTES
+    }
+
+    fn read_ts(&self) -> u64 {
+        self.read_ts
+    }
+
+    fn bounds(&self) -> Vec<&[u8]> {
+        let scanned = self.read_spans.iter().flat_map(|span| bounds_of(Some(span)));
+        self.read_keys.iter().map(|key| &key[..]).chain(scanned).collect()
+    }
+
+    fn spans(&self) -> usize {
+        self.read_spans.len()
+    }
+}
+
 impl Coordinated for ApplyRequest {
     fn keyspace(&self) -> &str {
         &self.keyspace
@@ -160,9 +220,9 @@ impl Coordinated for ApplyRequest {
     fn check(&self, keys: &Keys<'_>) -> Result<(), Need> {
         let tested = self.conditions.iter().map(|condition| &condition.key);
         let read = tested.chain(&self.gets).filter(|_| !mutant!("coordinated-read-unauthorized"));
-        let changed = self.changes.iter().map(|change| &change.key);
+        keys.check_changes(&self.changes)?;
         let receipt = Some(&self.receipt).filter(|key| !key.is_empty());
-        keys.check(Access::Write, read.chain(changed).chain(receipt))
+        keys.check(Access::Write, read.chain(receipt))
     }
 
     fn memory(&self) -> usize {
@@ -202,7 +262,7 @@ mod tests {
                 changes: vec![Change { key: key(1), action: None }],
                 gets: vec![key(2)],
                 receipt: key(3),
-                keyspace: String::new(),
+                ..Default::default()
             })
         });
         assert_eq!(allowed, [false, false, false, false, true], "a key's right was not checked");
@@ -215,6 +275,20 @@ mod tests {
             allows(ReadRequest { keys: vec![key.into()], scans, ..Default::default() })
         });
         assert_eq!(allowed, [true, false, false], "a read's right was not checked");
+    }
+
+    #[test]
+    fn a_wait_needs_the_right_to_read_and_an_append_to_write_its_log() {
+        let waits = [("b", "c"), ("c", "c"), ("b", "d")].map(|(key, end)| {
+            let read_keys = vec![key.into()];
+            allows(WaitRequest { read_keys, read_spans: vec![span(end)], ..Default::default() })
+        });
+        assert_eq!(waits, [true, false, false], "a wait's right was not checked");
+        let appends = ["a", "b"].map(|log| {
+            let changes = vec![Change { key: log.into(), action: Some(Action::Append("".into())) }];
+            allows(CommitRequest { changes, ..Default::default() })
+        });
+        assert_eq!(appends, [true, false], "an append's right was not checked");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The steps of a call: the rate, the keyspace, the rights, admission, and then the transaction.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use cribwork_auth::{Access, Caller, Tenant, Work};
 use cribwork_client::coordinator::{self, OnWait, as_read, one_shot_of, read_response};
@@ -9,12 +10,13 @@ use cribwork_net::Drain;
 use cribwork_proto::cribwork::coordinator::coordinator_server::{Coordinator, CoordinatorServer};
 use cribwork_proto::cribwork::coordinator::{
     ApplyRequest, ApplyResponse, CommitRequest, CommitResponse, ReadRequest, ReadResponse,
+    WaitRequest, WaitResponse,
 };
 use cribwork_proto::keyspace::Scope;
 use cribwork_rpc::admission::{Admission, Permit, Requester};
 use cribwork_rpc::{ServerError, detached};
 use cribwork_types::keyspace::NOT_FOUND_CODE;
-use cribwork_types::limits::{MESSAGE_BYTES_MAX, READ_PAGE_BYTES};
+use cribwork_types::limits::{MESSAGE_BYTES_MAX, READ_PAGE_BYTES, WAIT_MAX};
 use cribwork_types::{FeatureLevel, mutant};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -23,14 +25,17 @@ use tonic::{Code, Request, Response, Status};
 
 use super::clients::{Clients, Scoped};
 use super::failure::{Coded, failure};
-use super::origin::{check_origin, too_old};
-use super::rights::{Coordinated, Keys};
+use super::origin::{TOO_OLD, check_origin, too_old};
+use super::rights::{Coordinated, Keys, has_newer_action};
+use super::waiters::Waiters;
 use crate::api::http::NodeHandle;
 
 /// The memory of a call besides its request.
 const CALL_BYTES: usize = 12 << 10;
 /// This many bytes count as one more request against a quota, as in the key-value service.
 const QUOTA_BYTES: f64 = 4096.0;
+/// A `Wait` leaves a tenth of its caller's time for the response, but at most this.
+const WAIT_MARGIN_MAX: Duration = Duration::from_secs(1);
 
 type Running<'c, R> = BoxFuture<'c, Result<R, ServerError>>;
 
@@ -39,6 +44,7 @@ pub(in crate::api) struct CoordinatorService {
     clients: Arc<Clients>,
     admission: Arc<Admission>,
     drain: Drain,
+    waiters: Waiters,
 }
 
 /// Who makes a call.
@@ -72,7 +78,7 @@ impl CoordinatorService {
         admission: Arc<Admission>,
         drain: Drain,
     ) -> Coded<CoordinatorServer<Self>> {
-        let service = Self { node, clients, admission, drain };
+        let service = Self { node, clients, admission, drain, waiters: Waiters::default() };
         Coded(CoordinatorServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
@@ -115,10 +121,10 @@ impl CoordinatorService {
         }
     }
 
-    /// An older node would ignore the receipt of a `Commit`, and the keyspace of an `Apply`.
-    fn check_level(&self, what: &str) -> Result<(), ServerError> {
+    /// Refuses `what` while an older node could get it wrong. It would ignore the receipt of a `Commit`, for example.
+    fn check_level(&self, needed: FeatureLevel, what: &str) -> Result<(), ServerError> {
         let level = self.node.feature_level()?;
-        if level >= Some(FeatureLevel::SAFEGUARDS) || mutant!("commit-before-level") {
+        if level >= Some(needed) || mutant!("commit-before-level") {
             return Ok(());
         }
         Err(ServerError::Remote {
@@ -137,7 +143,7 @@ impl CoordinatorService {
         request: &impl Coordinated,
     ) -> Result<(Scoped, Permit), ServerError> {
         if !request.keyspace().is_empty() {
-            self.check_level("a keyspace in this call")?;
+            self.check_level(FeatureLevel::SAFEGUARDS, "a keyspace in this call")?;
         }
         let Scoped { client, prefix, created_at } = self.clients.get(request.keyspace()).await?;
         if let Some(tenant) = &mut call.tenant {
@@ -224,7 +230,10 @@ impl CoordinatorService {
         call: &mut Call,
         request: CommitRequest,
     ) -> Result<CommitResponse, ServerError> {
-        self.check_level("Commit")?;
+        self.check_level(FeatureLevel::SAFEGUARDS, "Commit")?;
+        if has_newer_action(&request.changes) {
+            self.check_level(FeatureLevel::APPLICATIONS, "expiry, a log or a condition")?;
+        }
         let (Scoped { client, prefix, .. }, permit) = self.admit(call, &request).await?;
         // Only a run with a ticket can reserve its reads.
         let restriction = call.tenant.as_ref().and_then(Tenant::restriction);
@@ -252,12 +261,42 @@ impl CoordinatorService {
                 return Ok(read_response(response));
             }
         }
+        if has_newer_action(&request.changes) || request.receipt_ttl_ms != 0 {
+            self.check_level(FeatureLevel::APPLICATIONS, "expiry or a log")?;
+        }
         let one_shot = one_shot_of(request.clone()).map_err(ServerError::Invalid)?;
         let (Scoped { client, .. }, permit) = self.admit(call, &request).await?;
         let apply = self.run_to_end(call, client, permit, move |client, on_wait| {
             Box::pin(async move { coordinator::apply(client, &one_shot, on_wait).await })
         });
         apply.await
+    }
+
+    /// Holds no permit while it waits. A planned stop ends it at once.
+    async fn run_wait(
+        &self,
+        call: &mut Call,
+        request: WaitRequest,
+    ) -> Result<WaitResponse, ServerError> {
+        self.check_level(FeatureLevel::APPLICATIONS, "Wait")?;
+        let user = call.tenant.as_ref().map(|_| call.requester.sender.name().clone());
+        let _place = self.waiters.enter(user, request.encoded_len() + request.memory())?;
+        let client = match Box::pin(self.admit(call, &request)).await {
+            Ok((scoped, _permit)) => scoped.client,
+            Err(ServerError::Remote { code, .. }) if code == TOO_OLD => {
+                return Ok(WaitResponse { changed: true, read_ts: 0 });
+            }
+            Err(error) => return Err(error),
+        };
+        let wanted =
+            Some(Duration::from_millis(request.timeout_ms.into())).filter(|it| !it.is_zero());
+        let left = call.requester.deadline.map(|it| it.saturating_sub(self.node.runtime().now()));
+        let left = left.map(|left| left - (left / 10).min(WAIT_MARGIN_MAX));
+        let limit = wanted.into_iter().chain(left).fold(WAIT_MAX, Duration::min);
+        let unchanged = WaitResponse { changed: false, read_ts: request.read_ts };
+        let waited =
+            self.drain.begun.run_until_cancelled(coordinator::wait(&client, request, limit));
+        waited.await.unwrap_or(Ok(unchanged)).map_err(|error| call.failure(error))
     }
 }
 
@@ -282,5 +321,10 @@ impl Coordinator for CoordinatorService {
     ) -> Result<Response<ApplyResponse>, Status> {
         let path = "/cribwork.coordinator.Coordinator/Apply";
         self.serve(path, request, |it, call, request| Box::pin(it.run_apply(call, request))).await
+    }
+
+    async fn wait(&self, request: Request<WaitRequest>) -> Result<Response<WaitResponse>, Status> {
+        let path = "/cribwork.coordinator.Coordinator/Wait";
+        self.serve(path, request, |it, call, request| Box::pin(it.run_wait(call, request))).await
     }
 }

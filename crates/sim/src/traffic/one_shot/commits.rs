@@ -151,7 +151,7 @@ pub(super) async fn commit(
     let reply = match outcomes.first() {
         Some(Outcome::Committed(it)) => Reply::Applied { commit_ts: it.commit_ts, states: None },
         None if is_lost => Reply::Unknown,
-        Some(Outcome::Conflict(_)) | None => Reply::Failed,
+        Some(Outcome::Conflict(_) | Outcome::Unmet(_)) | None => Reply::Failed,
     };
     let (process, complete, is_decided) =
         (worker.process, now().as_nanos() as u64, !outcomes.is_empty());

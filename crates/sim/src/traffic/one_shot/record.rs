@@ -46,7 +46,7 @@ impl Validated {
     fn violation(&self, call: &Call, dump: &Dump) -> Option<String> {
         let ts_of = |outcome: &Outcome| match outcome {
             Outcome::Committed(it) => Some(it.commit_ts),
-            Outcome::Conflict(_) => None,
+            Outcome::Conflict(_) | Outcome::Unmet(_) => None,
         };
         if self.outcomes.windows(2).any(|pair| ts_of(&pair[0]) != ts_of(&pair[1])) {
             return Some(format!("wrong repeat: the outcomes are {:?}", self.outcomes));
@@ -98,7 +98,7 @@ impl Record {
         );
         self.count(match validated.outcomes.first() {
             Some(Outcome::Committed(_)) => "commit-committed",
-            Some(Outcome::Conflict(_)) => "commit-conflicts",
+            Some(Outcome::Conflict(_) | Outcome::Unmet(_)) => "commit-conflicts",
             None => "commit-undecided",
         });
         self.commits.push((self.calls.len(), validated));

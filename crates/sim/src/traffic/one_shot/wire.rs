@@ -132,6 +132,7 @@ pub(super) fn for_node(request: &Request) -> pb::ApplyRequest {
         pb::Change { key: bytes(key), action: Some(action) }
     });
     pb::ApplyRequest {
+        receipt_ttl_ms: 0,
         conditions: conditions.collect(),
         changes: changes.collect(),
         gets: request.gets.iter().map(bytes).collect(),
@@ -144,7 +145,7 @@ fn from_node(response: pb::ApplyResponse) -> Reply {
     let state = |it: pb::KeyState| State { value: it.value.map(Blob::from), version: it.version };
     let is_new = !response.repeated;
     match response.outcome {
-        Some(apply_response::Outcome::Applied(pb::Applied { commit_ts, keys })) => {
+        Some(apply_response::Outcome::Applied(pb::Applied { commit_ts, keys, .. })) => {
             let states = keys.into_iter().map(|it| (it.key.clone().into(), state(it)));
             Reply::Applied { commit_ts, states: is_new.then(|| states.collect()) }
         }
