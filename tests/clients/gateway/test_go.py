@@ -20,7 +20,7 @@ from tls.secure import SecureCluster, cert, issue
 MODULE, TESTS, README = REPOSITORY / "clients/go", Path(__file__).with_name("go"), "clients/go/README.md"
 TRANSFER_LINES_MAX = 30
 # These tests need flags, or a cluster, of their own.
-SPECIAL = "^Test(Secure|Collected|AFrozen)"
+SPECIAL = "^Test(Secure|Collected|AFrozen|ACrowd)"
 
 
 @pytest.fixture(scope="module")
@@ -129,6 +129,17 @@ def test_a_frozen_node(programs: Path, cluster: Cluster) -> None:
         passes(programs, cluster, "-test.run", "^TestAFrozen", "-pid", str(cluster.nodes[1].pid))
     finally:
         cluster.nodes[1].send(signal.SIGCONT)
+
+
+def test_thirty_thousand_waiters(programs: Path, cluster: Cluster) -> None:
+    passes(programs, cluster, "-test.run", "^TestACrowd")
+
+
+def test_the_consumer_of_the_readme_passes_its_test(cluster: Cluster, tmp_path: Path) -> None:
+    for name in ("go.mod", "go.sum"):
+        (tmp_path / name).write_text((TESTS / name).read_text().replace("../../../../clients/go", str(MODULE)))
+    (tmp_path / "shop_test.go").write_text(example(README, "package shop", cluster))
+    subprocess.run(["go", "-C", tmp_path, "test", "-vet=off", "-count=1"], check=True)
 
 
 def test_garbage_collection(programs: Path, tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -69,13 +70,39 @@ func TestALostApplyNeedsAReceipt(t *testing.T) {
 	c.expectStored("a=11")
 }
 
-func TestAFrozenNodeStopsNeitherCallsNorFeeds(t *testing.T) {
+func TestALostAppendKeepsItsNumber(t *testing.T) {
+	other := plain(t)
+	appendOne := func() { must(other.Append(other.ctx, other.key("log"), nil)) }
+	appendOne()
+	c := losing(t, "Commit", 1, appendOne)
+	expect(t, must(c.Append(c.ctx, c.key("log"), nil)), 2)
+	c = losing(t, "Apply", 1, appendOne)
+	result := must(c.Exec(c.ctx, cribwork.Append(c.key("log"), nil), cribwork.Receipt(c.key("receipt"))))
+	expect(t, fmt.Sprint(result.Repeated, result.Numbers, result.Keys), "true [4] []")
+	expect(t, must(c.Snapshot().Count(c.ctx, cribwork.LogSpan(c.key("log"), 0))), 5)
+}
+
+func TestALostCommitIsRecognisedAlthoughItsConditionNoLongerHolds(t *testing.T) {
+	c := losing(t, "Commit", 1, nil)
+	must(c.write(func(tx *cribwork.Txn) {
+		tx.Expect(cribwork.IfAbsent(c.key("a")))
+		tx.Add(c.key("a"), 1)
+	}))
+	c.expectStored("a=1")
+}
+
+func TestAFrozenNodeStopsNoCallFeedOrWait(t *testing.T) {
 	// Both begin at the first node, and know only their balancer.
 	writer := connect(t, cribwork.Config{Endpoints: balancer(t)})
 	reader := connect(t, cribwork.Config{Endpoints: balancer(t)})
 	feed := reader.follow(cribwork.Position{})
 	writer.put("a=1")
 	expect(t, reader.nextChanges(feed, 1), "a=1")
+
+	// Its first connection is for reads, and its second, which leads to the first node, is for the wait.
+	nodes := endpoints()
+	waiter := connect(t, cribwork.Config{Endpoints: balancerOf(t, nodes[1], nodes[0], nodes[2])})
+	woken := waiter.startWaiter(func(tx *cribwork.Txn) bool { return must(tx.GetInt(waiter.ctx, waiter.key("a"))) == 3 })
 
 	// Process 0 would stand for the whole group.
 	expect(t, *pidFlag > 0, true)
@@ -85,4 +112,5 @@ func TestAFrozenNodeStopsNeitherCallsNorFeeds(t *testing.T) {
 		must(writer.write(func(tx *cribwork.Txn) { tx.Add(writer.key("a"), 1) }))
 	}
 	expect(t, reader.nextChanges(feed, 2), "a=2 a=3")
+	expectError(t, <-woken, nil)
 }

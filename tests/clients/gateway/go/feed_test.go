@@ -1,10 +1,13 @@
 package gateway
 
 import (
+	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	cribwork "cribwork.invalid/cribwork.git/clients/go"
+	"cribwork.invalid/cribwork.git/clients/go/tuple"
 )
 
 func (c client) follow(after cribwork.Position) *cribwork.Feed {
@@ -49,4 +52,54 @@ func TestAnotherClustersPositionIsRefused(t *testing.T) {
 	position.Cluster++
 	_, err := c.follow(position).Next(c.ctx)
 	expectError(t, err, cribwork.ErrHistoryDestroyed)
+}
+
+func TestAFeedFollowsOneTupleKey(t *testing.T) {
+	c := plain(t)
+	key := tuple.Pack(t.Name(), 48)
+	feed := must(c.Follow(c.ctx, cribwork.FeedOptions{Spans: []cribwork.Span{cribwork.KeySpan(key)}}))
+	must(c.Apply(c.ctx, cribwork.PutInt(tuple.Pack(t.Name(), 48, nil), 1), cribwork.PutInt(tuple.Pack(t.Name(), 47), 2)))
+	must(c.Apply(c.ctx, cribwork.PutInt(key, 3)))
+	expect(t, c.nextChanges(feed, 1), string(key)+"=3")
+}
+
+func TestACursorResumesAtItsLastCommit(t *testing.T) {
+	for name, keyspace := range map[string]string{"outside": "", "keyspace": "shop"} {
+		t.Run(name, func(t *testing.T) {
+			c := connect(t, cribwork.Config{Keyspace: keyspace})
+			first := must(c.OpenCursor(c.ctx, name, cribwork.CursorOptions{Spans: []cribwork.Span{c.all()}, MaxLag: time.Hour}))
+			c.put("a=1 b=2")
+			must(c.Apply(c.ctx, cribwork.PutInt([]byte("unselected"), 1)))
+			c.put("c=3")
+			expect(t, c.nextChanges(first.Feed, 1), "a=1")
+			expectError(t, first.Commit(c.ctx, first.Position()), nil)
+			expect(t, c.nextChanges(first.Feed, 1), "b=2")
+
+			second := must(c.OpenCursor(c.ctx, name, cribwork.CursorOptions{}))
+			expectError(t, first.Commit(c.ctx, first.Position()), cribwork.ErrCursorLost)
+			expect(t, c.nextChanges(second.Feed, 2), "b=2 c=3")
+			listed := must(c.Cursors(c.ctx))
+			expect(t, len(listed), 1)
+			expect(t, fmt.Sprint(listed[0].Name, listed[0].Spans, listed[0].MaxLag), fmt.Sprint(name, []cribwork.Span{c.all()}, time.Hour))
+
+			other := connect(t, cribwork.Config{Keyspace: "blog"})
+			_, err := other.OpenCursor(c.ctx, name, cribwork.CursorOptions{Reset: true})
+			expectError(t, err, cribwork.ErrInvalid)
+			expectError(t, other.DeleteCursor(c.ctx, name), cribwork.ErrInvalid)
+			expectError(t, c.DeleteCursor(c.ctx, name), nil)
+			expectError(t, second.Commit(c.ctx, second.Position()), cribwork.ErrCursorLost)
+		})
+	}
+}
+
+func TestANewCursorStartsOnlyAtAPositionOfItsCluster(t *testing.T) {
+	c := plain(t)
+	options := cribwork.CursorOptions{Spans: []cribwork.Span{c.all()}, After: c.follow(cribwork.Position{}).Position()}
+	c.put("a=1")
+	expect(t, c.nextChanges(must(c.OpenCursor(c.ctx, "own", options)).Feed, 1), "a=1")
+	expectError(t, c.DeleteCursor(c.ctx, "own"), nil)
+	options.After.Cluster++
+	_, err := c.OpenCursor(c.ctx, "foreign", options)
+	expectError(t, err, cribwork.ErrHistoryDestroyed)
+	expect(t, len(must(c.Cursors(c.ctx))), 0)
 }

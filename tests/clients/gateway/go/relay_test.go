@@ -21,8 +21,10 @@ func listen(t *testing.T) net.Listener {
 }
 
 // balancer leads each connection to the next node, starting with the first.
-func balancer(t *testing.T) []string {
-	listener, nodes := listen(t), endpoints()
+func balancer(t *testing.T) []string { return balancerOf(t, endpoints()...) }
+
+func balancerOf(t *testing.T, nodes ...string) []string {
+	listener := listen(t)
 	relay := func(to, from net.Conn) {
 		_, _ = io.Copy(to, from)
 		to.Close()
