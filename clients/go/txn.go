@@ -17,6 +17,11 @@ const (
 	idBytes          = 16
 	conflictPauseMin = 2 * time.Millisecond
 	conflictPauseMax = 50 * time.Millisecond
+	// A function that was woken and then loses a conflict is likely one of many workers that want the same job. It first
+	// stands back, so many times and without a ticket. With tickets, all of them would take turns, and run for every job.
+	standBacksMax = 8
+	standBackMin  = 50 * time.Millisecond
+	standBackMax  = time.Second
 )
 
 // Txn is one run of a transaction's function. Its reads see one snapshot and its own changes, which it keeps in memory
@@ -83,6 +88,7 @@ func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
 	pauses := backoff{conflictPauseMin, conflictPauseMax}
 	var ticket *pb.Ticket
 	var wakeUps uint32
+	standBacks, standBackPauses := 0, backoff{standBackMin, standBackMax}
 	for {
 		run := c
 		tx := &Txn{snapshot: Snapshot{db: db, shared: &run}, keys: map[string]keyUse{}}
@@ -114,8 +120,11 @@ func (db *DB) Run(ctx context.Context, fn func(tx *Txn) error) error {
 		default:
 			return err
 		}
-		// With a reservation, other writers wait for the next run.
-		if !conflict.GetTicket().GetIsReserved() {
+		if wakeUps > 0 && standBacks < standBacksMax {
+			standBacks, ticket = standBacks+1, nil
+			db.pause(ctx, c, standBackPauses.take())
+		} else if !conflict.GetTicket().GetIsReserved() {
+			// With a reservation, other writers would wait during this pause.
 			db.pause(ctx, c, pauses.take())
 		}
 		if why := c.ended(ctx); why != nil {

@@ -36,7 +36,8 @@ var errWaiting = errors.New("cribwork: the transaction waits for a change; its f
 // Even if the function ignores that result, the run does not commit. If it returns another error, Run returns that.
 //
 // A wait misses no change, but may end without one. It goes on through failures of nodes, until the context of Run ends
-// or the client is closed. [Config.Timeout] does not limit it, and starts again after it.
+// or the client is closed. [Config.Timeout] does not limit it, and starts again after it. A woken run that loses a
+// conflict pauses for up to a second, so that workers on one queue do not all run for every job.
 //
 // Run fails with [ErrInvalid] if the transaction has read nothing, and with [ErrTooManyWaiters] if no endpoint has room.
 func (tx *Txn) Wait() error {

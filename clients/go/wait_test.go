@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -72,6 +73,29 @@ func TestARunThatIgnoresItsWaitDoesNotCommit(t *testing.T) {
 	})
 	if err != nil || runs != 2 || len(node.received(methodCommit)) > 0 {
 		t.Errorf("after %d runs: %v", runs, err)
+	}
+}
+
+func TestAWokenRunThatLosesStandsBackBeforeItUsesItsTicket(t *testing.T) {
+	t.Parallel()
+	conflict := &pb.Conflict{Ticket: &pb.Ticket{FirstReadTs: 5, IsReserved: true}}
+	loses := []reply{absent, respond(&pb.CommitResponse{Outcome: &pb.CommitResponse_Conflict{Conflict: conflict}})}
+	node := serve(t, slices.Concat([]reply{absent, changed}, slices.Repeat(loses, standBacksMax+1), []reply{absent, commits})...)
+	readOrWait := waiting(t.Context(), 1)
+	err := open(t, "", node.address).Run(t.Context(), func(tx *Txn) error {
+		err := readOrWait(tx)
+		tx.Put([]byte("other"), nil)
+		return err
+	})
+	sent := node.received(methodCommit)
+	if err != nil || len(sent) != standBacksMax+2 {
+		t.Fatal(len(sent), err)
+	}
+	for i, r := range sent {
+		commit := new(pb.CommitRequest)
+		if r.into(commit); (commit.Ticket != nil) != (i == len(sent)-1) {
+			t.Errorf("commit %d has the ticket %v", i, commit.Ticket)
+		}
 	}
 }
 
