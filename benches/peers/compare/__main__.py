@@ -13,12 +13,14 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from compare import cases, cribwork, dragonboat, etcd, go_load, namespace, postgres, programs, table, tikv
+from compare import applications, cases, cribwork, dragonboat, etcd, go_load, namespace, postgres, programs, table, tikv
 from compare.cases import Case
 from compare.sample import Load, Sample, output_of
 from harness.process import tail
 
 WARM_UP_S = 2
+# These start from new nodes, or warm up in each run or through their control.
+NO_WARM_UP = (*cases.ON_NEW_CLUSTER, "api-failover", cases.WAKE, cases.BESIDE_WAITERS, cases.EXPIRE, cases.EXPIRE_DISK)
 USAGE = 64
 
 Start = Callable[[Case, Path], AbstractContextManager[Load]]
@@ -73,10 +75,12 @@ def measure(case: Case, starts: dict[str, Start], runs: int, seconds: float) -> 
         for system in (table.CRIBWORK, *case.peers):
             if system == cases.CLIENT_GO:
                 loads[system] = go_load.through_client_go(loads[table.CRIBWORK])
+            elif system in cases.CONTROLS:
+                loads[system] = applications.control(loads[table.CRIBWORK], system)
             else:
                 (directory := Path(parent, system).resolve()).mkdir()
                 loads[system] = stack.enter_context(starts[system](case, directory))
-            if case.work not in (*cases.ON_NEW_CLUSTER, "api-failover", cases.WAKE) and system != "dragonboat":
+            if system in cases.CONTROLS or (case.work not in NO_WARM_UP and system != "dragonboat"):
                 warm_up(loads[system])
         samples: dict[str, list[Sample]] = {system: [] for system in loads}
         for run in range(1, runs + 1):
@@ -107,7 +111,7 @@ def main() -> int:
     try:
         chosen = cases.expand(options.cases)
         systems = dict.fromkeys(system for case in chosen for system in (table.CRIBWORK, *case.peers))
-        found = {system: find(system) for system in systems if system != cases.CLIENT_GO}
+        found = {system: find(system) for system in systems if system not in (cases.CLIENT_GO, *cases.CONTROLS)}
     except (ValueError, RuntimeError, subprocess.CalledProcessError) as error:
         print(f"compare.sh: {error}", file=sys.stderr)
         return USAGE

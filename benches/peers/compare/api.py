@@ -6,7 +6,16 @@ from typing import Any, Protocol
 
 from compare import programs
 from compare.cases import BULK, Case
-from compare.sample import Load, Sample, from_report, milliseconds, report_of, with_cpu, without_setup_cpu
+from compare.sample import (
+    FROM_RESPONSE,
+    Load,
+    Sample,
+    from_report,
+    milliseconds,
+    report_of,
+    with_cpu,
+    without_setup_cpu,
+)
 
 
 class Servers(Protocol):
@@ -50,6 +59,17 @@ def load(servers: Servers, case: Case) -> Load:
     measured = with_cpu(servers.pids(), timed)
     # `swap` first lists all keys.
     return without_setup_cpu(measured) if workload == "swap" else measured
+
+
+def notifications(servers: Servers, case: Case) -> Load:
+    """The counterpart of Cribwork's `notify`: one watcher, and latencies from the put's request."""
+
+    def timed(seconds: float) -> Sample:
+        report = run(servers, case, "watch", "-workers=1", f"-pause={case.gap}ms", f"-duration={milliseconds(seconds)}")
+        more = dict(zip(FROM_RESPONSE, (report["p50_ms"], report["p99_ms"]), strict=True))
+        return replace(from_report(report), p50_ms=report["request_p50_ms"], p99_ms=report["request_p99_ms"], more=more)
+
+    return with_cpu(servers.pids(), timed)
 
 
 def _fail_over(servers: Servers, case: Case) -> Sample:

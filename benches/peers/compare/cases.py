@@ -25,6 +25,18 @@ BULK = ("api-count", "api-list", "api-pages", "api-delete", "api-delete-prev", "
 # Workloads that reach every system through the etcd v3 API.
 API = ("api-put", "api-swap", "api-get", "api-watch", "api-failover", *BULK)
 FILL = "api-fill"
+# Logs, waits and expiry, through Cribwork's Go client.
+APPEND = "append"
+NOTIFY = "notify"
+BESIDE_WAITERS = "beside-waiters"
+QUEUE = "queue"
+EXPIRE = "expire"
+EXPIRE_DISK = "expire-disk"
+APPLICATIONS = (APPEND, NOTIFY, BESIDE_WAITERS, QUEUE, EXPIRE, EXPIRE_DISK)
+# As peers, these stand for Cribwork's own nodes under a load without logs, waits and expiry.
+ADD = "add"
+PLAIN_PUT = "plain-put"
+CONTROLS = (ADD, PLAIN_PUT)
 
 # For each workload, the peers that can run it.
 PEERS = {
@@ -41,6 +53,12 @@ PEERS = {
     **dict.fromkeys(ON_NEW_CLUSTER, ()),
     **dict.fromkeys(API, ("etcd", "etcd-debian")),
     FILL: (),
+    APPEND: (ADD, "postgres"),
+    NOTIFY: ("etcd", "etcd-debian"),
+    BESIDE_WAITERS: (PLAIN_PUT,),
+    QUEUE: (),
+    EXPIRE: (PLAIN_PUT,),
+    EXPIRE_DISK: (),
 }
 # Another Cribwork binary, which can run any workload.
 BASELINE = "baseline"
@@ -78,6 +96,13 @@ GROUPS = {
     "api-spread": [f"{case},spread=1,peers=etcd" for case in API_LOADS],
     "api-bulk": [f"{work},keys=200000,peers=etcd" for work in BULK],
     "api-large": [f"{FILL},mib=20480"],
+    "applications": [
+        f"{APPEND},peers={ADD}+postgres",
+        f"{NOTIFY},peers=etcd",
+        f"{BESIDE_WAITERS},peers={PLAIN_PUT}",
+        f"{QUEUE},workers=16",
+        f"{EXPIRE},peers={PLAIN_PUT}",
+    ],
 }
 DEFAULT_GROUPS = ("kv", "ranges", "transfers", "orders", "latency", "ycsb", "goals")
 
@@ -85,6 +110,7 @@ DEFAULT_GROUPS = ("kv", "ranges", "transfers", "orders", "latency", "ycsb", "goa
 BOUNDS = {"workers": (1, 4096), "ranges": (1, 4096), "rtt": (0, 1000), "keys": (1000, 10**8), "mib": (1, 2**20)}
 BOUNDS |= {"spread": (0, 1), "nodes": (1, 3), "kib": (1, 1024), "memory": (0, 2**20)}
 BOUNDS |= {"accounts": (2, 10**6), "pause": (0, 3600), "threads": (0, 256)}
+BOUNDS |= {"gap": (0, 10_000), "waiters": (1, 65_536)}
 
 
 @dataclass(frozen=True)
@@ -102,7 +128,7 @@ class Case:
     spread: int = 0
     # The size of the cluster, for `api-fill` and `sustained`.
     nodes: int = 3
-    # The size of a value, for `api-fill` and `sustained`, which has the default 1.
+    # The size of a value, for `api-fill`, `expire-disk` and `sustained`, which has the default 1.
     kib: int = 16
     # `--memory` of the nodes, in MiB. 0 leaves the default.
     memory: int = 0
@@ -111,6 +137,10 @@ class Case:
     accounts: int = 1000
     # Seconds without load before each run of `wake`. With 0, the replicas are made to quiesce at once.
     pause: int = 40
+    # Milliseconds before each write of `notify` and `queue`, in which the waits reach the nodes.
+    gap: int = 5
+    # The idle waiters of each node, for `beside-waiters`.
+    waiters: int = 10_000
 
     def node_flags(self) -> list[str]:
         """The flags of each Cribwork node."""
@@ -124,6 +154,8 @@ class Case:
             return f"{FILL}, {written}"
         if self.work == "api-failover":
             return self.work
+        if self.work == NOTIFY:
+            return f"{NOTIFY}, {self.gap} ms apart{', at a follower' * self.spread}"
         if self.work in BULK:
             return f"{self.work}, {self.keys:,} keys{', at a follower' * self.spread}"
         if self.work in API:
@@ -137,6 +169,11 @@ class Case:
             size = f"{self.accounts:,} accounts in {ranges}"
         if self.work == WAKE:
             size += f", idle for {self.pause} s" if self.pause else ", forced to quiesce"
+        size += {
+            QUEUE: f", {self.gap} ms apart",
+            BESIDE_WAITERS: f", {self.waiters:,} waiters/node",
+            EXPIRE_DISK: f", {self.kib:,} KiB each",
+        }.get(self.work, "")
         workers = f"{self.workers} worker{'s' * (self.workers != 1)}"
         return f"{self.work}, {workers}, {size}" + (f", {self.rtt} ms" if self.rtt else "")
 
@@ -147,7 +184,7 @@ def parse(text: str) -> Case:
     if work not in PEERS:
         raise ValueError(f"{work!r} is neither a group ({', '.join(GROUPS)}) nor a workload ({', '.join(PEERS)})")
     case = replace(Case(work, kib=1) if work == "sustained" else Case(work), **dict(map(_setting, settings)))
-    if case.rtt and work in (*API, FILL):
+    if case.rtt and work in (*API, FILL, *APPLICATIONS):
         raise ValueError(f"{work} cannot run with rtt")
     if case.nodes != Case.nodes and work not in (FILL, "sustained"):
         raise ValueError(f"only {FILL} and sustained take nodes")

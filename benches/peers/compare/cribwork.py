@@ -11,8 +11,20 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from compare import go_load, namespace, waking, ycsb
-from compare.cases import API, BANK, BASELINE, CLIENT_GO, GO_LOADS, ON_NEW_CLUSTER, ORDER, WAKE, YCSB, Case
+from compare import applications, go_load, namespace, waking, ycsb
+from compare.cases import (
+    API,
+    APPLICATIONS,
+    BANK,
+    BASELINE,
+    CLIENT_GO,
+    GO_LOADS,
+    ON_NEW_CLUSTER,
+    ORDER,
+    WAKE,
+    YCSB,
+    Case,
+)
 from compare.relay import delayed
 from compare.sample import Load, Sample, from_report, milliseconds, report_of, with_cpu, without_setup_cpu
 from harness.cluster import Cluster, started
@@ -86,12 +98,15 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
                 return (_sustain if case.work == "sustained" else _presplit)(nodes, case)
 
         yield on_new_cluster
-    elif case.work in GO_LOADS:
+    elif case.work in (*GO_LOADS, *APPLICATIONS):
         with _running(binary, case, directory) as nodes:
             # The Go program uses the keys of `workload bank`, which splits the ranges and balances the leaders.
             nodes.workload("bank", case, 0.1)
             servers = go_load.Servers(nodes.endpoints, nodes.pids(), directory, nodes.work)
-            yield go_load.prepare(servers, case, go_load.OWN_CLIENT if case.work == ORDER else CLIENT_GO)
+            if case.work in APPLICATIONS:
+                yield applications.Application(nodes, servers, case, case.work)
+            else:
+                yield go_load.prepare(servers, case, go_load.OWN_CLIENT if case.work == ORDER else CLIENT_GO)
     else:
         with _running(binary, case, directory) as nodes:
             load = with_cpu(nodes.pids(), _load(nodes, case))

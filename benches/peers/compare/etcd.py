@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 from compare import api, programs, ycsb
-from compare.cases import API, YCSB, Case
+from compare.cases import API, NOTIFY, YCSB, Case
 from compare.relay import delayed
 from compare.sample import Load, from_report, milliseconds, report_of, with_cpu
 from harness.ports import free_address
@@ -64,6 +64,8 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
         members.wait_until_healthy()
         if case.work in API:
             yield api.load(members, case)
+        elif case.work == NOTIFY:
+            yield api.notifications(members, case)
         else:
             yield with_cpu(members.pids(), _load(case, ",".join(members.client_addresses())))
         for member in members.running.values():

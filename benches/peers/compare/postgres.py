@@ -1,21 +1,32 @@
-"""A PostgreSQL primary with two standbys, one of which must confirm each commit, under `pg-bank`."""
+"""A PostgreSQL primary with two standbys, one of which must confirm each commit, under `pg-bank` or pgbench."""
 
 import os
+import re
 import shutil
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from compare import programs
-from compare.cases import BANK, Case
-from compare.sample import Load, from_report, milliseconds, output_of, report_of, with_cpu
+from compare.cases import APPEND, BANK, Case
+from compare.sample import Load, Sample, from_report, milliseconds, output_of, report_of, with_cpu
 from harness.ports import HOST, free_address
 from harness.process import Process
 from harness.wait import wait_for
 
 STANDBYS = ("s1", "s2")
 QUORUM_QUERY = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
+NEW_LOG = """
+    DROP TABLE IF EXISTS log, counter;
+    CREATE TABLE log (number bigint PRIMARY KEY, value text NOT NULL);
+    CREATE TABLE counter AS SELECT 0::bigint AS number
+"""
+# One statement, so the counter's row is locked for no round trip to the client.
+APPEND_ROW = """
+    WITH next AS (UPDATE counter SET number = number + 1 RETURNING number)
+    INSERT INTO log SELECT number, repeat('v', 128) FROM next RETURNING number
+"""
 
 
 def _command(program: str, *arguments: object) -> list[str]:
@@ -67,6 +78,25 @@ def start(case: Case, directory: Path) -> Iterator[Load]:
             command += ["--mode", BANK[case.work], "--accounts", case.accounts]
             return [*command, "--workers", case.workers, "--duration", milliseconds(seconds)]
 
-        yield with_cpu([server.pid for server in servers], lambda seconds: from_report(report_of(load(seconds))))
+        pids = [server.pid for server in servers]
+        if case.work == APPEND:
+            yield with_cpu(pids, lambda seconds: _append(login, directory, case, seconds))
+        else:
+            yield with_cpu(pids, lambda seconds: from_report(report_of(load(seconds))))
         for server in servers:
             server.check_running()
+
+
+def _append(login: Sequence[str], directory: Path, case: Case, seconds: float) -> Sample:
+    """Number the rows of a new table from a counter row, and check that they have no gap."""
+    output_of(_command("psql", *login, "-c", NEW_LOG))
+    (script := directory / "append.sql").write_text(APPEND_ROW)
+    script.chmod(0o644)
+    flags = ["--no-vacuum", "--protocol", "prepared", "--client", case.workers, "--time", max(1, round(seconds))]
+    output = output_of(_command("pgbench", *login, *flags, "--file", script, "postgres"))
+    rows, last = map(
+        int, output_of(_command("psql", *login, "-Atc", "SELECT count(*), max(number) FROM log")).split("|")
+    )
+    if rows != last:
+        raise RuntimeError(f"PostgreSQL's {rows} rows end at the number {last}")
+    return Sample(rows, float(re.findall(r"^tps = ([\d.]+)", output, re.MULTILINE)[0]))

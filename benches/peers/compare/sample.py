@@ -12,6 +12,7 @@ from harness.usage import cpu_seconds
 # Seconds after which a load generator counts as hung, including its setup.
 LOAD_TIMEOUT = 1800
 RETRIES = "{:.3f} retries/op"
+FROM_RESPONSE = ("from the response: p50 {:.2f} ms", "p99 {:.2f} ms")
 
 
 @dataclass(frozen=True)

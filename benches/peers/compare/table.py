@@ -44,7 +44,7 @@ def _rows(case: Case, runs: Runs) -> list[tuple[str, ...]]:
                 _latency(sample.p50_ms for sample in samples),
                 _latency(sample.p99_ms for sample in samples),
                 f"{cpu_us:,.1f}" if cpu_us else "",
-                f"{our_cpu_us / cpu_us:.2f}" if cpu_us and system != CRIBWORK else "",
+                f"{our_cpu_us / cpu_us:.2f}" if our_cpu_us and cpu_us and system != CRIBWORK else "",
                 ", ".join(notes),
             )
         )

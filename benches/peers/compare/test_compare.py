@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from compare import cases, table, ycsb
+from compare import applications, cases, table, ycsb
 from compare.cases import Case
 from compare.sample import RETRIES, Sample, from_report
 from harness.usage import cpu_seconds
@@ -54,6 +54,8 @@ def test_a_case_has_settings_and_peers():
         ("one-shot,peers=etcd", "not a peer for one-shot: use postgres"),
         ("put,peers=tikv", "not a peer for put: use etcd"),
         ("go-order,peers=client-go", "not a peer for go-order: use tikv"),
+        ("queue,peers=add", "not a peer for queue"),
+        ("notify,rtt=2", "notify cannot run with rtt"),
         ("api-fill,peers=baseline", "api-fill takes no peers"),
     ],
 )
@@ -79,6 +81,10 @@ def test_the_table_has_peaks_and_small_figures():
     line = table.render([(Case("api-failover"), {"cribwork": runs})]).splitlines()[2]
     cells = [cell.strip() for cell in line.split("|")[3:-1]]
     assert cells == ["2.00", "0.50 to 4.00", "", "-0.25", "", "", "", "longest 2000 ms"]
+
+
+def test_disk_use_is_the_mean_of_each_quarter():
+    assert list(applications.disk_notes([1, 3, 5, 7, 8, 8, 9, 7, 8]).values()) == [2, 6, 8, 8]
 
 
 def test_ycsb_counts_real_errors_only():

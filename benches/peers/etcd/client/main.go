@@ -26,6 +26,7 @@ var (
 	spread     = flag.Bool("spread", false, "connect to all nodes instead of the leader")
 	workers    = flag.Int("workers", 64, "requests in flight; for watch, the number of watchers")
 	duration   = flag.Duration("duration", 5*time.Second, "how long put, swap, get and watch run")
+	pause      = flag.Duration("pause", 0, "for watch, the pause before each put")
 	prefix     = flag.String("prefix", "k/", "the start of all keys, which have 14 digits after it")
 	keys       = flag.Int("keys", 100_000, "the number of keys")
 	valueBytes = flag.Int("value-bytes", 128, "the size of a value")

@@ -31,6 +31,7 @@ func watch(c *cluster) (report, error) {
 	var fromAnswer, fromRequest []time.Duration
 	started, puts := time.Now(), 0
 	for ; time.Since(started) < *duration; puts++ {
+		time.Sleep(*pause)
 		sent := time.Now()
 		response, err := writers[0].Put(ctx, key(0), value())
 		if err != nil {

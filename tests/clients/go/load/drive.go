@@ -19,11 +19,13 @@ type report struct {
 	// GapMs is the longest time in which no call succeeded.
 	GapMs     float64 `json:"gap_ms"`
 	CPUWaitMs float64 `json:"cpu_wait_ms,omitempty"`
-	// Only orders report their latency, which includes their retries.
+	// Only orders and the actions of Cribwork's own client report their latency, which includes their retries.
 	P50Ms float64 `json:"p50_ms,omitempty"`
 	P99Ms float64 `json:"p99_ms,omitempty"`
 	// Conflicts counts the attempts at a transaction that lost to another one.
 	Conflicts int64 `json:"conflicts,omitempty"`
+	// Figures has those that only one action reports.
+	Figures map[string]float64 `json:"figures,omitempty"`
 	// Complete says that the work ended before the duration did.
 	Complete bool `json:"complete"`
 }

@@ -12,13 +12,24 @@
 //	order       places orders for the duration, and checks their number; see also -client
 //	split       divides the keys of transfers and orders into -keys ranges
 //	timestamps  takes one timestamp after the other, and watches the threads of the process -pid
+//
+// These use Cribwork's own Go client:
+//
+//	add, append  add to one key, or append to one log, in one-shot transactions
+//	insert       puts new keys in one-shot transactions; see also -ttl
+//	expire       does so while earlier keys expire, and reports how soon they were deleted
+//	notify       puts a key for which a transaction waits
+//	queue        appends jobs for which the workers wait
+//	idle         keeps -keys transactions waiting until its input ends
 package main
 
 import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -33,7 +44,7 @@ type options struct {
 	first, keys, step                 int
 	valueBytes, batch, workers, pid   int
 	isTransactional, scansBeforeStart bool
-	duration                          time.Duration
+	duration, ttl, pause              time.Duration
 }
 
 var actions = map[string]func(options) (*report, error){
@@ -50,7 +61,7 @@ func main() {
 
 func run(arguments []string) error {
 	if len(arguments) == 0 || actions[arguments[0]] == nil {
-		return fmt.Errorf("name an action: fill, get, put, count, transfer, stock, order, split or timestamps")
+		return fmt.Errorf("name an action: %s", strings.Join(slices.Sorted(maps.Keys(actions)), ", "))
 	}
 	var o options
 	flags := flag.NewFlagSet("load", flag.ExitOnError)
@@ -73,6 +84,8 @@ func run(arguments []string) error {
 	flags.IntVar(&o.workers, "workers", 16, "calls in flight")
 	flags.IntVar(&o.pid, "pid", 0, "timestamps: the node's process")
 	flags.DurationVar(&o.duration, "duration", 10*time.Second, "when to stop")
+	flags.DurationVar(&o.ttl, "ttl", 0, "insert, expire: the time to live")
+	flags.DurationVar(&o.pause, "pause", 5*time.Millisecond, "notify, queue: the pause before each write")
 	if err := flags.Parse(arguments[1:]); err != nil {
 		return err
 	}
