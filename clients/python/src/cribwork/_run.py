@@ -2,6 +2,7 @@
 
 import gc
 import inspect
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from types import FunctionType, ModuleType
 from typing import Any, TypeVar
@@ -17,6 +18,9 @@ from .errors import Error, InvalidRequest, TooOld
 T = TypeVar("T")
 
 CONFLICT_PAUSE_SECONDS = (0.002, 0.1)
+# A function that was woken and then loses a conflict is likely one of many workers that want the same job. It first
+# stands back for these times, without a ticket. With tickets, all of them would take turns, and run for every job.
+STAND_BACK_SECONDS = (0.05, 0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 1.0)
 # How many objects are searched for the transaction, if the function returns an iterator.
 RESULT_OBJECTS_MAX = 200
 
@@ -58,6 +62,7 @@ async def run(
     deadline = Deadline(caller.timeout(timeout))
     pauses, turn = Backoff(*CONFLICT_PAUSE_SECONDS), Turn()
     wakeups = 0
+    stand_backs = iter(STAND_BACK_SECONDS)
     while True:
         transaction = kind(caller, deadline)
         obstacle: Error | None = None
@@ -94,6 +99,9 @@ async def run(
             pauses, turn = Backoff(*CONFLICT_PAUSE_SECONDS), Turn()
             if timeout is None:
                 deadline = Deadline(caller.timeout(None))
+        elif wakeups and (seconds := next(stand_backs, 0)):
+            turn = Turn()
+            await caller.pause(random.uniform(seconds / 2, seconds), deadline)
         elif isinstance(obstacle, TooOld) or not turn.is_reserved():
             await caller.pause(pauses.take(), deadline)
         if not deadline.left():
