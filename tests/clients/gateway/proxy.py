@@ -34,9 +34,9 @@ class Call:
             self._context.set_trailing_metadata(error.trailing_metadata() or ())
             self._context.abort(error.code(), error.details() or "")
 
-    def fail(self, status: str, code: str | None = None) -> NoReturn:
+    def fail(self, status: str, code: str | None = None, message: str = "the proxy has failed this call") -> NoReturn:
         self._context.set_trailing_metadata([("cribwork-code", code)] if code else [])
-        self._context.abort(grpc.StatusCode[status], "the proxy has failed this call")
+        self._context.abort(grpc.StatusCode[status], message)
         raise AssertionError("abort returned")
 
     def on_end(self, callback: Callable[[], None]) -> None:

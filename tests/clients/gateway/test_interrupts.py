@@ -15,7 +15,7 @@ from typing import Any
 import cribwork
 import pytest
 from cribwork import AsyncClient, Change, Client
-from cribwork.coordinator_pb2 import CommitRequest, ReadRequest
+from cribwork.coordinator_pb2 import CommitRequest, ReadRequest, WaitResponse
 from cribwork.feed_pb2 import Change as WireChange
 from cribwork.feed_pb2 import FollowRequest, FollowResponse
 
@@ -197,3 +197,22 @@ def test_a_commit_is_whole_and_applied_at_most_once(form: Form, db: Client, prox
     for key, is_committed in has_returned.items():
         count_and_copy = db.snapshot().get_many([key + b"count", key + b"copy"])
         assert count_and_copy == [b"1", b"10"] or (count_and_copy == [None, None] and not is_committed)
+
+
+def test_a_wait_never_commits_and_leaves_the_client_usable(form: Form, db: Client, proxy: Proxy, p: bytes) -> None:
+    proxy.always["Wait"] = lambda _: iter([WaitResponse(changed=True).SerializeToString()])
+
+    async def story(client: Any) -> None:
+        runs = count()
+
+        async def function(tx: Any) -> None:
+            await result_of(tx.get(p))
+            if next(runs) < 2:
+                tx.put(p, "discarded").wait()
+
+        proxy.next["Wait"].clear()
+        proxy.next["Wait"].append(Fail("UNAVAILABLE"))
+        await again(lambda: client.run(form.function(function)))
+
+    form.interrupt_each_line(story, "_wait.py", "_endpoints.py")
+    assert db.get(p) is None

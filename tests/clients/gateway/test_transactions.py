@@ -178,7 +178,7 @@ PAST_A_LIMIT: dict[str, tuple[Read, str]] = {
     "changes": (lambda tx, p: [tx.put(p + b"%d" % n, "") for n in range(10_000)], "10,?000"),
     "very many changes": (lambda tx, p: [tx.add(b"k", 1) for _ in range(500_000)], r"\d"),
     "reads": (lambda tx, p: tx.get_many(p + b"%d" % n for n in range(10_001)), "10,?000"),
-    "one value": (lambda tx, p: tx.put(p + b"large", bytes(MIB)), "1 ?MiB|1048576"),
+    "one value": (lambda tx, p: tx.put(p + b"large", bytes(6 * MIB + 1)), "6 ?MiB|6291456"),
     "all values": (lambda tx, p: [tx.put(p + b"%d" % n, bytes(MIB // 2)) for n in range(17)], "8 ?MiB|8388608"),
     "a message": (lambda tx, p: [tx.put(p + b"%d" % n, bytes(MIB // 2)) for n in range(40)], "8 MiB"),
     "an empty key": (lambda tx, p: tx.put("", 1), "key|length"),
@@ -197,8 +197,8 @@ def test_a_transaction_at_the_limits_commits(db: Client, p: bytes) -> None:
     keys = [p + b"%05d" % n for n in range(10_000)]
     db.run(lambda tx: (tx.get_many(keys), [tx.put(key, "") for key in keys]))
     assert [key for key, _ in db.snapshot().scan(p, keys_only=True)] == keys
-    db.run(lambda tx: tx.put(p, bytes(MIB - len(p))))
-    assert db.snapshot().get(p) == bytes(MIB - len(p))
+    db.run(lambda tx: tx.put(p, bytes(6 * MIB)))
+    assert db.snapshot().get(p) == bytes(6 * MIB)
 
 
 @pytest.mark.parametrize(
