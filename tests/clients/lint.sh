@@ -19,8 +19,10 @@ cd "$clients"
 ruff check --quiet . ../upgrade ../../benches/peers ../../clients/python
 ruff check --quiet --config pyproject.toml ../../examples ../../deploy
 ruff format --quiet --diff . ../upgrade ../../benches/peers ../../clients/python
-ruff format --quiet --diff --config pyproject.toml ../../{examples,deploy}/*.py
+ruff format --quiet --diff --config pyproject.toml ../../{examples,examples/shop,deploy}/*.py
 mypy
+# Its modules have names that the tests use too.
+MYPYPATH=../../examples/shop mypy ../../examples/shop/{main,test_shop}.py
 
 # require_formatted DIRECTORY
 require_formatted() {

@@ -42,8 +42,7 @@ class Asynchronous(ast.NodeTransformer):
         text = ast.unparse(self.generic_visit(node))
         text = re.sub(r"^cribwork.Client\(", "cribwork.AsyncClient(", text)
         text = re.sub(r"^cribwork.OneShot\(\)$", "cribwork.OneShot(receipt='receipt')", text)
-        text = re.sub(r"^list\((tx.scan.*)\)$", r"[row async for row in \1]", text)
-        is_awaited = re.search(r"^db.(run|apply|follow)$|\.get(_int|_many)?$", ast.unparse(node.func))
+        is_awaited = re.search(r"^db.(run|apply|follow|put)$|\.(get(_int|_many)?|first|count)$", ast.unparse(node.func))
         return ast.parse(f"await {text}" if is_awaited else text, mode="eval").body
 
 
