@@ -99,7 +99,7 @@ mod validate;
 pub use admin::AdminClient;
 pub use bytes::Bytes;
 #[doc(hidden)]
-pub use channel::KeyspaceChannel;
+pub use channel::{KeyspaceChannel, OwnNode};
 pub use channel::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, FeedChannel,
     FollowStream, GrpcConnector, Members, NamespaceChannel, PdChannel, Probed, RangeLocation,

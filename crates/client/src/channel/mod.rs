@@ -20,6 +20,7 @@ mod traits;
 
 pub use endpoints::Probed;
 pub use feed::{FeedChannel, FollowStream};
+pub use grpc::own::OwnNode;
 pub use grpc::{Dial, GrpcConnector};
 #[doc(hidden)]
 pub use keyspace::KeyspaceChannel;

@@ -14,6 +14,7 @@ mod batch;
 mod feed;
 mod metered;
 mod namespaces;
+pub(super) mod own;
 mod pd;
 mod permanent;
 mod probe;
@@ -66,6 +67,12 @@ pub trait Dial: Send + Sync + 'static {
     #[doc(hidden)]
     fn may_relay(&self) -> bool {
         true
+    }
+
+    /// For a client inside a node, that node.
+    #[doc(hidden)]
+    fn own_node(&self) -> Option<&Arc<dyn own::OwnNode>> {
+        None
     }
 
     /// False for a client inside a node. Its endpoint lasts as long as it does, so it need not ask for the members.
@@ -184,7 +191,11 @@ impl Connector for GrpcConnector {
     }
 
     async fn connect_store(&self, address: &str) -> Result<Arc<dyn StoreChannel>, ChannelError> {
-        Ok(self.store(self.open(address).await?))
+        let grpc = self.store(self.open(address).await?);
+        Ok(match self.dial.own_node().filter(|node| node.address() == address) {
+            Some(node) => Arc::new(own::OwnStore { node: node.clone(), grpc }),
+            None => grpc,
+        })
     }
 
     async fn connect_relayed(

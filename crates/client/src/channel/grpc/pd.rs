@@ -499,6 +499,11 @@ impl PdChannel for GrpcPd {
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, ChannelError> {
+        if let Some(node) = self.connector.dial.own_node()
+            && let Some(last) = node.tso(count).await
+        {
+            return Ok(last);
+        }
         let request = pdpb::TsoRequest { header: self.header(), count, ..Default::default() };
         self.on_link(|link| async move { link.tso(request).await }).await
     }

@@ -7,12 +7,13 @@ use std::task::{Context, Poll};
 
 use cribwork_auth::Caller;
 use cribwork_auth::rules::{self, Rule};
-use cribwork_client::Dial;
+use cribwork_client::{ChannelError, Command, CommandResponse, Dial, OwnNode};
 use cribwork_net::{NodeDial, limit_status};
 use cribwork_proto::cribwork::monitor::monitor_server::MonitorServer;
 use cribwork_rpc::ServerError;
 use cribwork_security::check_rule;
 use cribwork_types::BoxFuture;
+use cribwork_types::{RangeId, Timestamp};
 use futures::TryFutureExt;
 use http::{Request, Response, Uri};
 use hyper::body::Incoming;
@@ -106,11 +107,53 @@ impl Service<Request<Body>> for LocalChannel {
 /// Opens the SDK's connections. The one to the node's own address is a pipe to its [`LocalChannel`], so the node needs
 /// no route to the address that it advertises.
 pub(super) struct OwnDial {
-    pub(super) node: NodeHandle,
-    pub(super) others: NodeDial,
+    node: NodeHandle,
+    /// The same node, for commands and timestamps, which need no pipe.
+    direct: Arc<dyn OwnNode>,
+    others: NodeDial,
+}
+
+impl OwnDial {
+    pub(super) fn new(node: NodeHandle, others: NodeDial) -> Self {
+        Self { direct: Arc::new(Direct(node.clone())), node, others }
+    }
+}
+
+struct Direct(NodeHandle);
+
+#[tonic::async_trait]
+impl OwnNode for Direct {
+    fn address(&self) -> &str {
+        self.0.address()
+    }
+
+    async fn execute(&self, command: Command) -> Result<CommandResponse, ChannelError> {
+        let running = || {
+            let state = self.0.state()?;
+            Ok((state.running()?.kv.clone(), state.stop.clone()))
+        };
+        let (kv, stop) =
+            running().map_err(|error: ServerError| ChannelError::Unsent(error.to_string()))?;
+        let response = stop.run_until_cancelled(kv.execute(command)).await;
+        response.ok_or_else(|| ChannelError::Unknown("the node has stopped".to_owned()))
+    }
+
+    async fn tso(&self, count: u32) -> Option<Timestamp> {
+        let placement = {
+            let state = self.0.state().ok()?;
+            let running = state.running().ok()?;
+            let leads = running.multi.replica(RangeId::PLACEMENT)?.leader().is_self;
+            leads.then(|| running.pd.clone())?
+        };
+        placement.tso(count).await.ok()
+    }
 }
 
 impl Dial for OwnDial {
+    fn own_node(&self) -> Option<&Arc<dyn OwnNode>> {
+        Some(&self.direct)
+    }
+
     fn may_relay(&self) -> bool {
         false
     }

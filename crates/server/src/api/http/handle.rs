@@ -119,7 +119,7 @@ impl NodeHandle {
     /// Lets the SDK connect as the node. Its calls then have all rights, and reach this node in process.
     #[doc(hidden)]
     pub fn dial(&self) -> Result<Arc<dyn Dial>, ServerError> {
-        Ok(Arc::new(OwnDial { node: self.clone(), others: NodeDial(self.connector()?) }))
+        Ok(Arc::new(OwnDial::new(self.clone(), NodeDial(self.connector()?))))
     }
 
     /// The longest round trip to a live peer; zero if there is none.
