@@ -34,6 +34,8 @@ const LOCK_PATIENCE_MAX: Duration = Duration::from_secs(2);
 /// How long an outranked waiter stands back after one futile run. Each further one doubles that.
 const STAND_BACK_MIN: Duration = Duration::from_millis(40);
 const STAND_BACK_MAX: Duration = Duration::from_secs(1);
+/// A change that precedes the registration has no rank. After so many futile runs, the waiter counts as outranked.
+const FUTILE_RUNS_UNRANKED: u32 = 3;
 /// Timestamps advance in steps, so one that was taken just after a deadline may still be below it.
 const DEADLINE_PAUSE_MIN: Duration = Duration::from_millis(5);
 
@@ -118,7 +120,10 @@ impl Waiting {
         loop {
             let registered = Registered { core, signal: Arc::default(), ids: Mutex::default() };
             let (locks, looks_at) = match Box::pin(self.register(core, &registered)).await? {
-                Found::Change => break,
+                Found::Change => {
+                    is_outranked |= self.futile_runs >= FUTILE_RUNS_UNRANKED;
+                    break;
+                }
                 Found::Locks(locks) => (locks, runtime.now()),
                 Found::Nothing(expiry) => {
                     (Vec::new(), expiry.map_or(until, |left| until.min(runtime.now() + left)))

@@ -342,9 +342,9 @@ async fn a_bad_request_is_refused_and_writes_nothing() {
         (with(vec![add("a", 1), add("a", 1)]), "two steps"),
         (with((0..=ONE_SHOT_KEYS_MAX).map(numbered).collect()), "257 keys"),
         (changed(vec![add("a", 1).changes.remove(0); ONE_SHOT_OPERATIONS_MAX + 1]), "and changes"),
-        (changed(vec![large]), "1048577 bytes"),
+        (changed(vec![large.clone(); 7]), "7340033 bytes"),
+        (with(vec![Step { changes: vec![large], ..add("a", 1) }, add("b", 1)]), "1048578 bytes"),
         (changed(vec![Change::default()]), "kind of change"),
-        (PrewriteRequest { try_one_pc: false, ..good.clone() }, "two phases"),
         (PrewriteRequest { mutations: vec![Mutation::default()], ..good.clone() }, "mutations"),
         (PrewriteRequest { start_version: u64::MAX - 1, ..good.clone() }, "ahead"),
     ] {

@@ -89,6 +89,7 @@ fn a_rust_transaction_cannot_renew_a_value_that_has_expired_since_it_read_it() {
         assert!(f.node.wait(txn.get_for_update("lock")).unwrap().is_some());
         txn.put_with_ttl("lock", "me", SECOND).unwrap();
         f.pass(f.get("lock").deadline_ms);
+        assert_eq!(f.get("lock").value, None);
         let outcome = f.node.wait(txn.commit());
         assert!(matches!(outcome, Err(ClientError::Conflict(_))), "an expired value was renewed");
     }
