@@ -19,6 +19,8 @@ use cribwork_types::{KeyRange, RangeDescriptor, RangeId, Timestamp, WriteBatch};
 
 use crate::api::service::KvService;
 pub use crate::commands::decided_locks::DECIDED;
+#[doc(hidden)]
+pub use crate::concurrency::deadlines::AppliedDeadlines;
 use crate::concurrency::max_ts::ReadSet;
 use crate::request::call::list;
 use crate::request::context;
@@ -172,6 +174,12 @@ impl Maintenance {
             }
         }
         Ok(locked)
+    }
+
+    /// The deadlines of the commit records that this store has applied since the last call, as leader or follower.
+    #[doc(hidden)]
+    pub fn take_deadlines(&self) -> AppliedDeadlines {
+        self.scheduler.deadlines.take()
     }
 
     async fn admit_background(&self, bytes: usize) -> Result<Permit, MaintenanceError> {

@@ -8,6 +8,7 @@ mod cluster;
 mod coordinator;
 mod destroyed;
 mod disk;
+mod expiry;
 mod feed_delays;
 mod garbage;
 mod harness;

@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use super::busiest_ranges::{BusiestRange, BusiestRanges};
 use super::local_ranges::LocalRanges;
 use super::range_loads::{LoadSamples, RangeLoads};
-use super::split_check::{allows_raw_bounds, divides, separator};
+use super::split_check::{allows_raw_bounds, divides, keeping_logs_whole, separator};
 use crate::mutants;
 use crate::scan::scan;
 
@@ -283,7 +283,10 @@ impl LoadSplitter {
                 let mut separator = separator(&*snapshot, span, &bound).map_err(unreadable)?;
                 // Requests for absent keys are load too.
                 samples.iter().for_each(|sample| sample.keep_in(&mut separator));
-                return Ok(separator.shortest());
+                let bound = keeping_logs_whole(&*snapshot, span, separator.shortest());
+                if let Some(bound) = bound.map_err(unreadable)? {
+                    return Ok(bound);
+                }
             }
         }
         Err("every key that would divide the load has no data on one side".to_owned())

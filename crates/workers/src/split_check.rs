@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::local_ranges::LocalRanges;
 use super::range_sizes::{RangeSizes, counts_rows, exceeds};
+use crate::log_bounds::past_counters;
 use crate::mutants;
 
 /// The limit under [`Quirk::SmallRanges`].
@@ -268,17 +269,22 @@ impl SplitChecker {
             let (snapshot, whole) = (self.engine.snapshot(), span.clone());
             let step = move || middle_piece(&*snapshot, &whole, pieces as usize);
             if let Some(middle) = self.runtime.blocking(step).await? {
-                let scan = self.scan(&middle, size_bytes / pieces).await?;
+                let scan = self.scan(&middle, &span, size_bytes / pieces).await?;
                 if scan.bound.is_some() && self.is_worth_splitting(scan.live) {
                     return Ok(scan);
                 }
             }
         }
-        self.scan(&span, size_bytes).await
+        self.scan(&span, &span, size_bytes).await
     }
 
-    /// Scans all of `span` for the key that halves its bytes.
-    async fn scan(&self, span: &KeyRange, size_bytes: u64) -> Result<SplitScan, EngineError> {
+    /// Scans all of `span`, which lies in the range `whole`, for the key that halves its bytes.
+    async fn scan(
+        &self,
+        span: &KeyRange,
+        whole: &KeyRange,
+        size_bytes: u64,
+    ) -> Result<SplitScan, EngineError> {
         let (mut sampler, mut rows) = (SplitSampler::new(size_bytes), 0);
         let snapshot = self.engine.snapshot();
         for cf in Cf::DATA {
@@ -302,15 +308,19 @@ impl SplitChecker {
         let bound = match sampler.choose_or_raw(span, allows_raw_bounds(&self.multi)) {
             Some(bound) => {
                 let (snapshot, span) = (snapshot.clone(), span.clone());
-                let step = move || separator(&*snapshot, &span, &bound).map(|it| it.shortest());
-                Some(self.runtime.blocking(step).await?)
+                let whole = whole.clone();
+                let step = move || {
+                    let short = separator(&*snapshot, &span, &bound)?.shortest();
+                    keeping_logs_whole(&*snapshot, &whole, short)
+                };
+                self.runtime.blocking(step).await?
             }
             None => None,
         };
         if cfg!(debug_assertions)
             && let Some(bound) = &bound
         {
-            assert!(divides(&*snapshot, span, bound)?, "a split that leaves nothing on one side");
+            assert!(divides(&*snapshot, whole, bound)?, "a split that leaves nothing on one side");
         }
         Ok(SplitScan { bound, live })
     }
@@ -376,6 +386,22 @@ pub(crate) fn separator(
         }
     }
     Ok(separator)
+}
+
+/// `bound`, moved past the counter of a log if it lies just before one. `None` if no row of `span` follows that counter.
+pub(crate) fn keeping_logs_whole(
+    snapshot: &dyn EngineSnapshot,
+    span: &KeyRange,
+    bound: Bytes,
+) -> Result<Option<Bytes>, EngineError> {
+    let moved = past_counters(snapshot, span, bound.clone())?;
+    if moved == bound {
+        return Ok(Some(bound));
+    }
+    if !span.contains(&moved) || !divides(snapshot, span, &moved)? {
+        return Ok(None);
+    }
+    Ok(Some(separator(snapshot, span, &moved)?.shortest()))
 }
 
 /// True if `span` has rows on both sides of `bound`.

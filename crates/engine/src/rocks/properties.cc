@@ -34,13 +34,13 @@ struct ListedBlob {
 
 // The properties of a table file.
 struct Described {
-  Text path, summary, large;
+  Text path, summary, large, deadlines;
   uint64_t key_bytes, value_bytes, entries, deletions, range_deletions;
 };
 
 // The names of our table properties.
 struct Names {
-  const char *summary, *large;
+  const char *summary, *large, *deadlines;
 };
 
 extern "C" {
@@ -49,6 +49,7 @@ void cribwork_summary_add(void* builder, Text key, Text value);
 uint64_t cribwork_summary_add_blob(void* builder, Text key, Text pointer);
 Text cribwork_summary_encode(void* builder);
 Text cribwork_summary_encode_large(void* builder);
+Text cribwork_summary_encode_deadlines(void* builder);
 void cribwork_summary_end(void* builder);
 }
 
@@ -94,6 +95,8 @@ class Collector final : public TablePropertiesCollector {
     if (!is_complete_) return Status::OK();
     (*properties)[names_.summary] = SliceOf(cribwork_summary_encode(builder_)).ToString();
     (*properties)[names_.large] = SliceOf(cribwork_summary_encode_large(builder_)).ToString();
+    Text deadlines = cribwork_summary_encode_deadlines(builder_);
+    if (deadlines.length > 0) (*properties)[names_.deadlines] = SliceOf(deadlines).ToString();
     return Status::OK();
   }
 
@@ -155,8 +158,9 @@ void cribwork_tables_describe(void* db, void* family, const Text* keys, size_t c
       auto found = all.find(name);
       return found == all.end() ? Text{} : TextOf(found->second);
     };
-    Described described{TextOf(path),          find(names.summary), find(names.large),    table->raw_key_size,
-                        table->raw_value_size, table->num_entries,  table->num_deletions, table->num_range_deletions};
+    Described described{TextOf(path),          find(names.summary),  find(names.large),
+                        find(names.deadlines), table->raw_key_size,  table->raw_value_size,
+                        table->num_entries,    table->num_deletions, table->num_range_deletions};
     visit(context, &described);
   }
 }

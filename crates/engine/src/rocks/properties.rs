@@ -9,7 +9,7 @@ use std::ptr::NonNull;
 use cribwork_types::{Cf, KeyRange};
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB, Options};
 
-use crate::summary::codec::{self, FILE_PARTS_MAX, PROPERTY};
+use crate::summary::codec::{self, DEADLINES_PROPERTY, FILE_PARTS_MAX, PROPERTY};
 use crate::summary::large::{LARGE_PROPERTY, LargeValues};
 use crate::summary::part::{PartsBuilder, Size};
 use crate::summary::search::Visit;
@@ -67,6 +67,7 @@ struct Described {
     path: Text,
     summary: Text,
     large: Text,
+    deadlines: Text,
     key_bytes: u64,
     value_bytes: u64,
     entries: u64,
@@ -81,9 +82,14 @@ struct Described {
 struct Names {
     summary: *const c_char,
     large: *const c_char,
+    deadlines: *const c_char,
 }
 
-const NAMES: Names = Names { summary: PROPERTY.as_ptr(), large: LARGE_PROPERTY.as_ptr() };
+const NAMES: Names = Names {
+    summary: PROPERTY.as_ptr(),
+    large: LARGE_PROPERTY.as_ptr(),
+    deadlines: DEADLINES_PROPERTY.as_ptr(),
+};
 
 type Handle = *mut c_void;
 
@@ -195,6 +201,13 @@ extern "C" fn cribwork_summary_encode_large(collecting: &mut Collecting) -> Text
     Text::of(&collecting.encoded)
 }
 
+/// Must follow [`cribwork_summary_encode`]. The result is valid until the next call with `collecting`.
+#[unsafe(no_mangle)]
+extern "C" fn cribwork_summary_encode_deadlines(collecting: &mut Collecting) -> Text {
+    collecting.encoded = codec::encode_deadlines(collecting.builder.parts());
+    Text::of(&collecting.encoded)
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn cribwork_summary_end(collecting: Box<Collecting>) {
     drop(collecting);
@@ -237,6 +250,7 @@ pub(super) struct Properties {
     pub(super) path: Vec<u8>,
     pub(super) summary: Option<Vec<u8>>,
     pub(super) large: Option<LargeValues>,
+    pub(super) deadlines: Vec<u8>,
     /// From RocksDB's own counts, which every file has.
     pub(super) size: Size,
     pub(super) point_deletions: u64,
@@ -291,6 +305,7 @@ impl<'a> Files<'a> {
                     path: file.path.bytes().to_vec(),
                     summary: (!file.summary.data.is_null()).then(|| file.summary.bytes().to_vec()),
                     large: LargeValues::decode(file.large.bytes()),
+                    deadlines: file.deadlines.bytes().to_vec(),
                     size: Size { bytes: key_bytes + file.value_bytes, rows },
                     point_deletions: file.deletions.saturating_sub(file.range_deletions),
                     range_deletions: file.range_deletions,

@@ -71,7 +71,10 @@ pub(super) fn of_files(database: &Database, cf: Cf, files: &[File]) -> Vec<Arc<S
 }
 
 fn summary_of(file: &File, properties: &Properties) -> Summary {
-    let known = properties.summary.as_deref().and_then(codec::decode);
+    let mut known = properties.summary.as_deref().and_then(codec::decode);
+    if let Some(known) = &mut known {
+        codec::decode_deadlines(&properties.deadlines, &mut known.parts);
+    }
     let known = known.unwrap_or_else(|| Summary {
         parts: vec![Part::unknown(file.first.clone(), file.last.clone(), properties.size)],
         ..Summary::default()

@@ -6,11 +6,15 @@
 
 use std::ffi::CStr;
 
+use cribwork_types::mutant;
+
 use super::part::{Part, PartsBuilder, Size, Summary};
 use super::row::Times;
 
 /// The name of the table property.
 pub(crate) const PROPERTY: &CStr = c"cribwork.summary.1";
+/// The property with the deadlines of each part. A file without deadlines lacks it, and older releases ignore it.
+pub(crate) const DEADLINES_PROPERTY: &CStr = c"cribwork.deadlines.1";
 /// Limits of a summary, which RocksDB keeps in memory while the file is open. A single part may exceed the bytes.
 pub(crate) const FILE_PARTS_MAX: usize = 128;
 pub(crate) const SUMMARY_BYTES_MAX: usize = 12 << 10;
@@ -50,10 +54,29 @@ pub(crate) fn decode(mut input: &[u8]) -> Option<Summary> {
         let (times, garbage) = (take_times(input)?, take_times(input)?);
         let size = Size { bytes: take_number(input)?, rows: take_number(input)? };
         let others_last = times.last.checked_sub(take_number(input)?)?;
-        parts.push(Part { first, last, size, times, garbage, newest, others_last });
+        let deadlines = Times::NONE;
+        parts.push(Part { first, last, size, times, garbage, deadlines, newest, others_last });
     }
     parts.shrink_to_fit();
     Some(Summary { parts, is_known: true, row_bytes_max, ..Summary::default() })
+}
+
+/// Encodes the deadlines of the parts that [`encode`] has left. The result is empty if there are none.
+pub(crate) fn encode_deadlines(parts: &[Part]) -> Vec<u8> {
+    let mut out = Vec::new();
+    if parts.iter().any(|part| !part.deadlines.is_none()) {
+        parts.iter().for_each(|part| put_times(&mut out, part.deadlines));
+    }
+    out
+}
+
+/// Gives `parts` the deadlines that [`encode_deadlines`] wrote. A part whose own are unreadable may have any.
+pub(crate) fn decode_deadlines(mut input: &[u8], parts: &mut [Part]) {
+    if !input.is_empty() && !mutant!("file-deadlines-ignored") {
+        for part in parts {
+            part.deadlines = take_times(&mut input).unwrap_or(Times::ALL);
+        }
+    }
 }
 
 fn put_number(out: &mut Vec<u8>, mut number: u64) {

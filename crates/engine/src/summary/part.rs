@@ -34,6 +34,8 @@ pub(crate) struct Part {
     pub(crate) times: Times,
     /// The safe points at which records become garbage, whatever other files hold.
     pub(crate) garbage: Times,
+    /// In `write`, the deadlines of its records.
+    pub(crate) deadlines: Times,
     /// In `write`, the key of the newest record; otherwise empty. It finds one new record that a compaction has put
     /// among old ones.
     pub(crate) newest: Vec<u8>,
@@ -44,14 +46,22 @@ pub(crate) struct Part {
 impl Part {
     /// A part of which only the bounds and the size are known.
     pub(crate) fn unknown(first: Vec<u8>, last: Vec<u8>, size: Size) -> Self {
-        let (times, garbage) = (Times::ALL, Times::ALL);
-        Self { first, last, size, times, garbage, newest: Vec::new(), others_last: u64::MAX }
+        Self {
+            first,
+            last,
+            size,
+            times: Times::ALL,
+            garbage: Times::ALL,
+            deadlines: Times::ALL,
+            newest: Vec::new(),
+            others_last: u64::MAX,
+        }
     }
 
     fn empty(first: &[u8]) -> Self {
         let (times, garbage) = (Times::NONE, Times::NONE);
         let part = Self::unknown(first.to_vec(), Vec::new(), Size::default());
-        Self { times, garbage, others_last: 0, ..part }
+        Self { times, garbage, deadlines: Times::NONE, others_last: 0, ..part }
     }
 
     /// Takes in the times of later rows, of which `newest` is the newest.
@@ -70,6 +80,7 @@ impl Part {
         self.last = std::mem::take(&mut next.last);
         self.size += next.size;
         self.garbage = self.garbage.join(next.garbage);
+        self.deadlines = self.deadlines.join(next.deadlines);
     }
 
     /// The memory that it takes.
@@ -142,6 +153,7 @@ impl PartsBuilder {
         if cf == Cf::Write {
             part.add_times(times, key, 0);
             part.garbage = part.garbage.join(self.versions.garbage(times, value));
+            part.deadlines = part.deadlines.join(Times::of_deadline(value));
         } else {
             part.add_times(times, &[], times.last);
         }

@@ -8,6 +8,10 @@ use cribwork_types::{Cf, key};
 /// The first two bytes of a `write` record: its version, and its kind.
 const PUT_RECORD: &[u8] = b"\x01P";
 const DELETE_RECORD: &[u8] = b"\x01D";
+/// Flags in its third byte. Its last bytes are a deadline and then a receipt, each only if its flag is set.
+const HAS_RECEIPT: u8 = 1 << 2;
+const HAS_DEADLINE: u8 = 1 << 3;
+const RECEIPT_BYTES: usize = 16;
 /// The first byte of a raw value. The expiry follows the second.
 const LASTING_VALUE: u8 = 0x10;
 const EXPIRING_VALUE: u8 = 0x11;
@@ -40,6 +44,16 @@ impl Times {
             (Cf::Raw | Cf::RawLock | Cf::RawWrite, _) => Self::ALL,
             _ => Self::NONE,
         }
+    }
+
+    /// The deadline of a `write` record, in Unix milliseconds.
+    pub(crate) fn of_deadline(record: &[u8]) -> Self {
+        let Some(flags) = record.get(2).filter(|flags| *flags & HAS_DEADLINE != 0) else {
+            return Self::NONE;
+        };
+        let receipt_bytes = if flags & HAS_RECEIPT != 0 { RECEIPT_BYTES } else { 0 };
+        let deadline = record[..record.len().saturating_sub(receipt_bytes)].last_chunk();
+        deadline.map_or(Self::ALL, |deadline_ms| Self::at(u64::from_be_bytes(*deadline_ms)))
     }
 
     pub(crate) fn is_none(self) -> bool {

@@ -33,6 +33,30 @@ pub enum Sought {
     Garbage,
     /// Raw values, by expiry in Unix milliseconds.
     Expiry,
+    /// `write` records, by deadline in Unix milliseconds. The spans hold all versions of their keys.
+    Deadlines,
+}
+
+impl Sought {
+    fn times_of_row(self, cf: Cf, key: &[u8], value: &[u8]) -> Times {
+        match self {
+            Self::Deadlines => Times::of_deadline(value),
+            _ => Times::of_row(cf, key, value),
+        }
+    }
+
+    fn times_of(self, part: &Part) -> Times {
+        if self == Self::Deadlines { part.deadlines } else { part.times }
+    }
+
+    /// True if only the newest row of `part` can be above `after`.
+    fn is_one_row(self, part: &Part, after: u64) -> bool {
+        self != Self::Deadlines && part.others_last <= after && !part.newest.is_empty()
+    }
+
+    fn takes_all_versions(self) -> bool {
+        matches!(self, Self::Garbage | Self::Deadlines)
+    }
 }
 
 /// Parameters of [`EngineSnapshot::search`](crate::EngineSnapshot::search).
@@ -70,7 +94,7 @@ impl Found {
         let mut finder = Finder::new(cf, range, search, &[]);
         (finder.spans, finder.next) = (std::mem::take(&mut self.spans), self.next);
         for (key, value) in rows {
-            let mut times = Times::of_row(cf, key, value);
+            let mut times = sought.times_of_row(cf, key, value);
             if sought == Sought::Garbage {
                 // Another version may turn it into garbage at any later time.
                 times.last = u64::MAX;
@@ -128,7 +152,8 @@ impl<'a> Finder<'a> {
         if !self.admit(key) {
             return false;
         }
-        let (times, mut garbage) = (Times::of_row(self.cf, key, value), Times::NONE);
+        let times = self.search.sought.times_of_row(self.cf, key, value);
+        let mut garbage = Times::NONE;
         let unit = self.unit(key);
         if self.search.sought == Sought::Garbage {
             if self.current.0 != unit {
@@ -147,6 +172,7 @@ impl<'a> Finder<'a> {
     /// Searches the files. `read` visits the rows of one of them from a key on, and returns false if it fails.
     pub(crate) fn finish(mut self, mut read: impl FnMut(usize, &[u8], Visit<'_>) -> bool) -> Found {
         let (files, mut wanted) = (self.files, Vec::new());
+        let sought = self.search.sought;
         for (index, file) in files.iter().enumerate() {
             if !file.is_known && mutant!("unknown-file-skipped") {
                 continue;
@@ -157,7 +183,7 @@ impl<'a> Finder<'a> {
                     break;
                 }
                 let (after, next) =
-                    self.judge(part.times, part.garbage, self.units(part), index + 1);
+                    self.judge(sought.times_of(part), part.garbage, self.units(part), index + 1);
                 self.note_next(next);
                 wanted.extend(after.map(|after| (index, part, after)));
             }
@@ -165,14 +191,15 @@ impl<'a> Finder<'a> {
         wanted.sort_by_key(|&(_, part, _)| &part.first);
         let (mut rows, mut whole_bytes) = (0, 0);
         for (index, part, after) in wanted {
-            let is_read = files[index].is_known && !is_one_row(part, after) && self.is_sparse(part);
+            let is_read =
+                files[index].is_known && !sought.is_one_row(part, after) && self.is_sparse(part);
             let is_full = self.spans.len() >= SPANS_MAX
                 || (is_read && (rows >= ROWS_MAX || whole_bytes >= WHOLE_BYTES_MAX));
             if !self.is_before_end(&part.first) || (is_full && self.stop_before(&part.first)) {
                 break;
             }
             (self.keys, self.rows) = (0, 0);
-            if is_one_row(part, after) {
+            if sought.is_one_row(part, after) {
                 self.add_key(&part.newest);
             } else if !is_read
                 || !self.add_keys(part, after, |start, visit| read(index, start, visit))
@@ -216,13 +243,13 @@ impl<'a> Finder<'a> {
 
     /// True if most of the bytes in the span of `part` are of parts that need no reading.
     fn is_sparse(&self, part: &Part) -> bool {
-        let (Search { after, up_to, .. }, (mut needed, mut all)) = (self.search, (0, 0));
+        let (Search { sought, after, up_to }, (mut needed, mut all)) = (self.search, (0, 0));
         let (first, last) = self.units(part);
         let last = if self.is_before_end(last) { last } else { &self.range.end[..] };
         let keys = (first.max(&self.range.start[..]), last);
         for other in self.files.iter().flat_map(|file| self.overlapping(file, keys)) {
             all += other.size.bytes;
-            if other.times.meets(after, up_to) && !is_one_row(other, after) {
+            if sought.times_of(other).meets(after, up_to) && !sought.is_one_row(other, after) {
                 needed += other.size.bytes;
             }
         }
@@ -241,7 +268,8 @@ impl<'a> Finder<'a> {
         let start = part.first.as_slice().max(&self.range.start[..]).to_vec();
         let is_read = read(&start, &mut |key, value| {
             let is_within = key <= &part.last[..] && self.is_before_end(key) && self.admit(key);
-            if is_within && Times::of_row(self.cf, key, value).meets(after, self.search.up_to) {
+            let Search { sought, up_to, .. } = self.search;
+            if is_within && sought.times_of_row(self.cf, key, value).meets(after, up_to) {
                 self.add_key(key);
             }
             is_within
@@ -281,9 +309,9 @@ impl<'a> Finder<'a> {
         self.range.end.is_empty() || key < &self.range.end[..]
     }
 
-    /// What the search finds or leaves as a whole: a row, or for garbage all versions of its key.
+    /// What the search finds or leaves as a whole: a row, or all versions of its key.
     fn unit<'k>(&self, key: &'k [u8]) -> &'k [u8] {
-        if self.search.sought == Sought::Garbage { unversioned(self.cf, key) } else { key }
+        if self.search.sought.takes_all_versions() { unversioned(self.cf, key) } else { key }
     }
 
     fn units<'p>(&self, part: &'p Part) -> (&'p [u8], &'p [u8]) {
@@ -292,7 +320,8 @@ impl<'a> Finder<'a> {
 
     /// The span from one [unit](Self::unit) to another, inclusive.
     fn span(&self, first: &[u8], last: &[u8]) -> KeyRange {
-        let after = if self.search.sought == Sought::Garbage { &AFTER_VERSIONS[..] } else { &[0] };
+        let after =
+            if self.search.sought.takes_all_versions() { &AFTER_VERSIONS[..] } else { &[0] };
         KeyRange::new(first.to_vec(), [last, after].concat())
     }
 
@@ -301,9 +330,4 @@ impl<'a> Finder<'a> {
         let rest = &file.parts[file.parts.partition_point(|part| self.unit(&part.last) < first)..];
         &rest[..rest.partition_point(|part| self.unit(&part.first) <= last)]
     }
-}
-
-/// True if only the newest row of `part` can be above `after`.
-fn is_one_row(part: &Part, after: u64) -> bool {
-    part.others_last <= after && !part.newest.is_empty()
 }

@@ -52,6 +52,18 @@ fn stored_summaries_keep_their_meaning() {
 }
 
 #[test]
+fn deadlines_are_stored_apart_and_only_if_there_are_any() {
+    let mut builder = builder_of([put_at(1, 10)]);
+    assert_eq!(codec::encode_deadlines(builder.parts()), b"");
+    builder.add(&put_at(2, 10), b"\x01P\x08\0\0\0\0\0\0\x01\x02");
+    let mut parts = codec::decode(&codec::encode(&mut builder)).unwrap().parts;
+    assert!(parts.iter().all(|part| part.deadlines.is_none()));
+    assert_eq!(codec::encode_deadlines(builder.parts()), b"\0\x82\x02\0");
+    codec::decode_deadlines(b"\0\x82\x02\0", &mut parts);
+    assert_eq!(parts, builder.parts(), "a table file lost its deadlines");
+}
+
+#[test]
 fn a_part_that_cannot_be_read_is_found_whole() {
     let changed = || (0..1000).map(|number| put_at(number * 50, 20));
     let files = [file_of(changed()), file_of((0..50_000).map(|number| put_at(number, 10)))];

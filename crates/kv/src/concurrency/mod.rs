@@ -7,9 +7,11 @@
 //! * `lock_waits`: wait queues for pessimistic locks; `key_hash`: the key hash in deadlock errors.
 //! * `reservations`: spans that younger writers leave alone. `pushed`: commits that readers may not push again.
 //! * `parked`: rows that wait to be proposed with the next write of their key.
+//! * `deadlines`: the deadlines of applied records, for the worker that deletes expired keys.
 //! * `contention`: conflict counts by range, for metrics. `owners`: who has each open transaction.
 
 pub(crate) mod contention;
+pub(crate) mod deadlines;
 pub(crate) mod groups;
 pub(crate) mod key_hash;
 pub(crate) mod latches;

@@ -72,6 +72,7 @@ use self::one_round::RemoteReads;
 use self::one_shot::OneShotGroups;
 use self::read_index::ReadIndexBatcher;
 use self::timestamps::SharedOracle;
+use crate::concurrency::deadlines::Deadlines;
 use crate::concurrency::latches::Latches;
 use crate::concurrency::lock_waits::LockWaits;
 use crate::concurrency::logs::Logs;
@@ -113,6 +114,7 @@ pub(crate) struct Scheduler {
     one_shots: Arc<OneShotGroups>,
     logs: Logs,
     pub(crate) waiters: Arc<Waiters>,
+    pub(crate) deadlines: Arc<Deadlines>,
     pub(crate) admission: Arc<Admission>,
     flow_control: FlowControl,
     relays: RelayState,
@@ -139,7 +141,12 @@ impl Scheduler {
         let runtime = parts.runtime.clone();
         let waiters = Arc::new(Waiters::default());
         let woken = waiters.clone();
-        parts.multi.on_applied(move |batch| woken.applied(batch));
+        let deadlines = Arc::new(Deadlines::default());
+        let noted = deadlines.clone();
+        parts.multi.on_applied(move |batch| {
+            woken.applied(batch);
+            noted.applied(batch);
+        });
         Arc::new(Self {
             tracer: Tracer::new(parts.store, runtime.clone(), parts.metrics.clone()),
             disk: DiskReads::new(runtime.clone(), parts.metrics.offloaded_reads.clone()),
@@ -153,6 +160,7 @@ impl Scheduler {
             latches: Latches::new(parts.limits.latch_waiters_max),
             logs: Logs::new(parts.limits.latch_waiters_max),
             waiters,
+            deadlines,
             store: parts.store,
             cluster: parts.cluster,
             multi: parts.multi,

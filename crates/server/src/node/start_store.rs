@@ -22,6 +22,7 @@ use cribwork_workers::consistency_check::{
     ConsistencyChecker, ConsistencyMetrics, ConsistencyParts,
 };
 use cribwork_workers::disk_usage::DiskMonitor;
+use cribwork_workers::expiry::{ExpiryMetrics, ExpiryParts, ExpiryWorker};
 use cribwork_workers::gc::{Collector, CollectorParts, Compaction, GcMetrics};
 use cribwork_workers::heartbeat::{HeartbeatParts, HeartbeatSender};
 use cribwork_workers::load_split::{LoadSplitMetrics, LoadSplitter};
@@ -116,6 +117,7 @@ pub(crate) async fn start(
     open_gates(node, &kv, &pd);
     let parts = Started { multi, pd, ranges, queue, kv: kv.clone(), writer };
     start_feed(node, &identity, &parts);
+    start_expiry(node, &parts);
     let etcd = start_etcd(node, &identity, &parts, elections);
     let heartbeat = start_heartbeat(node, &identity, &parts, &etcd);
     let checker = start_consistency_checker(node, &identity, &parts);
@@ -208,6 +210,19 @@ fn start_feed(node: &NodeState, identity: &StoreIdentity, parts: &Started) {
         metrics: FeedMetrics::register(&mut node.registry.lock()),
     });
     node.gates.open_feed(feed, cursors);
+}
+
+/// Starts deleting expired transactional keys.
+fn start_expiry(node: &NodeState, parts: &Started) {
+    let worker = ExpiryWorker::new(ExpiryParts {
+        kv: Maintenance::new(&parts.kv),
+        multi: parts.multi.clone(),
+        client: InternalKvClient::new(parts.pd.clone()),
+        engine: node.engine.clone(),
+        runtime: node.runtime.clone(),
+        metrics: ExpiryMetrics::register(&mut node.registry.lock()),
+    });
+    node.runtime.spawn(Box::pin(worker.run(node.stop.clone())));
 }
 
 /// Lets the etcd service split the ranges of its namespaces.

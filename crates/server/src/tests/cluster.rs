@@ -1,6 +1,7 @@
 //! Tests of several nodes that initialise, join and run a cluster.
 
 mod admin;
+mod expiry;
 mod health;
 mod usage;
 

@@ -100,7 +100,13 @@ fn random_batch(random: &mut SplitMix64, round: u64) -> WriteBatch {
     for _ in 0..rows {
         let (number, ts) = (first + below(width), round * 10 + below(15));
         let kind = b"DLR".get(below(200) as usize).copied().unwrap_or(b'P');
-        batch.put(Cf::Write, version(number, ts), vec![1, kind]);
+        let deadline_ms = (ts + 1 + below(30)).to_be_bytes();
+        let record = match (kind, below(40)) {
+            (b'P', 0) => [&b"\x01P\x08"[..], &deadline_ms].concat(),
+            (b'P', 1) => [&b"\x01P\x0C"[..], &deadline_ms, &[0xFF; 16]].concat(),
+            _ => vec![1, kind],
+        };
+        batch.put(Cf::Write, version(number, ts), record);
         let expiring = [&[0x11][..], &ts.to_be_bytes()].concat();
         batch.put(Cf::Raw, name(number), if below(4) == 0 { expiring } else { vec![0x10] });
         if below(20) == 0 {
@@ -130,7 +136,10 @@ fn due_times(
         let (encoded, Timestamp(ts)) = key::split_versioned(rows.key()).unwrap();
         let time = match (sought, rows.value()) {
             (Sought::Expiry, value) => value[1..].try_into().ok().map(u64::from_be_bytes),
-            (Sought::Garbage, [_, b'P']) => newer.insert(encoded.to_vec(), ts),
+            (Sought::Deadlines, value) => {
+                value.get(3..11).map(|it| u64::from_be_bytes(it.try_into().unwrap()))
+            }
+            (Sought::Garbage, [_, b'P', ..]) => newer.insert(encoded.to_vec(), ts),
             (Sought::Garbage, [_, b'D']) => {
                 newer.insert(encoded.to_vec(), ts);
                 Some(ts)
@@ -161,6 +170,7 @@ fn a_search_finds_all_that_a_scan_of_the_snapshot_finds() {
             for (cf, sought) in [
                 (Cf::Write, Sought::Commits),
                 (Cf::Write, Sought::Garbage),
+                (Cf::Write, Sought::Deadlines),
                 (Cf::Raw, Sought::Expiry),
             ] {
                 let mut below = |limit: u64| random.next_u64() % limit;
