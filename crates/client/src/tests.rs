@@ -20,6 +20,7 @@ mod records;
 mod retries;
 mod serializable;
 mod stalls;
+mod subscriptions;
 mod transact;
 mod tso;
 mod txn;

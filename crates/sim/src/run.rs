@@ -21,7 +21,7 @@ use crate::plan::{NetworkFault, Plan};
 use crate::recorder::Recorder;
 use crate::report::{Found, Report};
 use crate::traffic::operator::Stage;
-use crate::traffic::{self, Phase, Shared};
+use crate::traffic::{self, Phase, Shared, applications};
 
 /// Simulated time limit for bootstrapping the cluster and loading the initial data.
 const SETUP_MAX: Duration = Duration::from_secs(60);
@@ -331,6 +331,17 @@ impl Run<'_> {
         coverage
     }
 
+    /// An unfinished run lacks the calls in flight, so it is not checked.
+    fn check_applications(&self) -> anyhow::Result<()> {
+        if self.shared.phase() == Phase::Done {
+            let archive = final_state::archive(&self.cluster)?;
+            let deadlines = final_state::deadlines(&self.cluster)?;
+            let feed = &mut *self.shared.feed.lock();
+            self.shared.applications.lock().check(&archive, &deadlines, feed);
+        }
+        Ok(())
+    }
+
     /// Checks the histories of all workloads. Returns how much each checker has checked, and the violations.
     fn check(&mut self, plan: &Plan, history: &mut History) -> (BTreeMap<String, u64>, Vec<Found>) {
         // This checker also compares the timestamps of ordinary transactions with real time.
@@ -340,8 +351,13 @@ impl Run<'_> {
                 Err(error) => self.invariants.found("dump", error.to_string()),
             }
         }
+        if plan.has_applications()
+            && let Err(error) = self.check_applications()
+        {
+            self.invariants.found("dump", error.to_string());
+        }
         let dump = match final_state::dump(&self.cluster) {
-            Ok(dump) => Some(dump),
+            Ok(dump) => Some(applications::keys::others(&dump)),
             Err(error) => {
                 self.invariants.found("dump", error.to_string());
                 None
@@ -354,6 +370,7 @@ impl Run<'_> {
         checked.insert("expiry".to_owned(), self.shared.expiry.lock().reads);
         violations.extend(self.shared.expiry.lock().violations());
         violations.extend(self.shared.one_shots.lock().report(&mut checked));
+        violations.extend(self.shared.applications.lock().results.report(&mut checked));
         violations.extend(self.shared.backups.lock().report(&mut checked));
         violations.extend(self.shared.tenants.lock().report(&mut checked));
         violations.extend(self.shared.rows.lock().report(&mut checked));
@@ -391,8 +408,10 @@ impl Run<'_> {
         violations.extend(found_by_nodes(&coverage));
         // Dropping a simulation that has panicked would panic again. So would an unfinished commit of a tenant or a
         // probe, which is dropped outside its runtime and spawns a task.
-        let has_local_tasks =
-            plan.has_tenants() || plan.network_fault().is_some() || plan.has_operator();
+        let has_local_tasks = plan.has_tenants()
+            || plan.has_applications()
+            || plan.network_fault().is_some()
+            || plan.has_operator();
         if self.panicked || (has_local_tasks && self.shared.phase() != Phase::Done) {
             std::mem::forget(self.cluster);
         }

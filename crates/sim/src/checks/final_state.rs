@@ -8,13 +8,14 @@ use bytes::Bytes;
 use cribwork_checker::{Blob, Dump, History, Op, Options, Version, check_all};
 use cribwork_engine::EngineSnapshot;
 use cribwork_multiraft::{checksums, stored_logs};
-use cribwork_mvcc::{Lock, WriteKind, WriteRef};
+use cribwork_mvcc::{Lock, WriteKind, WriteRef, deadline_of};
 use cribwork_types::{Cf, KeyRange, RangeDescriptor, RangeEpoch, RangeId, key, namespace};
 
 use crate::cluster::Cluster;
 use crate::recorder::Recorder;
 use crate::report::Found;
 use crate::traffic::BANK_TOTAL;
+use crate::traffic::applications::Deadlines;
 
 /// First process number under which the simulator records its final observations.
 const PROCESS: u64 = 2_000_000;
@@ -237,6 +238,20 @@ pub(crate) fn archive(cluster: &Cluster<'_>) -> anyhow::Result<Dump> {
     let mut keys = Versions::new();
     add_versions(records, |at| Ok(rows.get(&(Cf::Default, at)).cloned()), &mut keys)?;
     Ok(into_dump(keys))
+}
+
+/// The deadlines of the versions in the [`archive`].
+pub(crate) fn deadlines(cluster: &Cluster<'_>) -> anyhow::Result<Deadlines> {
+    let mut deadlines = Deadlines::new();
+    for host in &cluster.hosts {
+        for ((cf, stored), record) in host.disk.archive.lock().iter() {
+            if let Some(deadline) = (*cf == Cf::Write).then(|| deadline_of(record)).flatten() {
+                let (encoded, commit_ts) = key::split_versioned(stored)?;
+                deadlines.insert((key::decode(encoded)?.into(), commit_ts.get()), deadline.get());
+            }
+        }
+    }
+    Ok(deadlines)
 }
 
 type Versions = BTreeMap<Blob, BTreeSet<Version>>;

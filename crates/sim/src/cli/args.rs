@@ -177,6 +177,9 @@ pub(crate) struct NightlyArgs {
     /// Also run this many fresh seeds with an operator, without a mutant.
     #[arg(long, default_value_t = 500)]
     pub(super) operator: u64,
+    /// Also run this many fresh seeds of each scenario with expiry, waiting and logs, without a mutant.
+    #[arg(long, default_value_t = 160)]
+    pub(super) applications: u64,
     /// Also run this many seeds of the network scenarios, without a mutant.
     #[arg(long, default_value_t = 320)]
     pub(super) network: u64,

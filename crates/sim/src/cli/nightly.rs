@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use cribwork_sim::{
     FIRST_BACKUP_SEED, FIRST_ETCD_SCENARIO_SEED, FIRST_ETCD_SEED, FIRST_FEED_SEED,
-    FIRST_OPERATOR_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, Report,
+    FIRST_OPERATOR_SEED, FIRST_SCENARIO_SEED, FIRST_TENANT_SEED, Report, Scenario,
 };
 use cribwork_types::seeded::Bug;
 
@@ -13,6 +13,24 @@ use super::checkers::checkers_command;
 use super::mutants::score;
 use super::network::network_command;
 use super::runs::{for_each_seed, fresh_seed, replay};
+
+/// Runs the scenarios with expiry, waiting and logs, which no seed selects. Returns true if all runs are clean.
+fn run_applications(args: &NightlyArgs) -> anyhow::Result<bool> {
+    let first = fresh_seed()?;
+    let mut is_clean = true;
+    for name in ["applications", "waiters"] {
+        let common = Common { scenario: Scenario::named(name), ..Common::new(args.duration) };
+        let done = |report: &Report| {
+            if let Some(worst) = report.worst() {
+                println!("{}  # {worst}", replay(report.seed, &common)?);
+            }
+            Ok(())
+        };
+        is_clean &= for_each_seed((first, first + args.applications), args.jobs, &common, done);
+        println!("{} seeds of {name}", args.applications);
+    }
+    Ok(is_clean)
+}
 
 pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     let common = Common::new(args.duration);
@@ -39,6 +57,7 @@ pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     };
     let clean = blocks
         .map(|(first, count)| for_each_seed((first, first + count), args.jobs, &common, done));
+    let are_applications_clean = run_applications(args)?;
     let (first_seed, bugs, table) = (args.seeds.0, Vec::new(), args.table.clone());
     let NightlyArgs { max_seeds, jobs, duration, .. } = *args;
     let network = NetworkArgs { seeds: args.network, first_seed: Some(first_seed), jobs, duration };
@@ -61,5 +80,5 @@ pub(crate) fn nightly_command(args: &NightlyArgs) -> anyhow::Result<bool> {
     })?;
     let caught = all.iter().filter(|mutant| mutant.caught).count();
     println!("{} of {} mutants caught", caught, all.len());
-    Ok(!clean.contains(&false) && is_network_clean && proved)
+    Ok(!clean.contains(&false) && are_applications_clean && is_network_clean && proved)
 }

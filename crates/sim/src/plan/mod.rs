@@ -199,6 +199,8 @@ impl FaultKind {
 /// In a run with a theme, the chance that each of the other drawn faults is kept, percent.
 const OTHERS_PERCENT: u64 = 50;
 const OTHERS_WEIGHT_MAX: u64 = 4;
+/// The chance that a run with a theme uses expiry, waiting and logs, percent.
+const APPLICATIONS_PERCENT: u64 = 30;
 
 /// The focus of a run.
 ///
@@ -433,6 +435,12 @@ pub struct Workers {
     pub(crate) overtaken: u64,
     /// Transactions that each read what others write, in another range.
     pub(crate) skew: u64,
+    /// Transactions with times to live and logs.
+    pub(crate) applications: u64,
+    /// Transactions that wait for those, and for keys of their own.
+    pub(crate) waiters: u64,
+    /// One more backs up their keys.
+    pub(crate) backs_up_applications: bool,
     #[serde(skip)]
     layout: Layout,
     /// The fault of a network scenario, whose own workers replace all others.
@@ -509,6 +517,9 @@ impl Plan {
                 straggler: 0,
                 overtaken: 0,
                 skew: 0,
+                applications: 0,
+                waiters: 0,
+                backs_up_applications: false,
                 client_go: 0,
                 backup: u64::from(workload == Workload::Backups),
                 feed: u64::from(workload == Workload::Feeds),
@@ -589,6 +600,12 @@ impl Plan {
         if self.layout().is_prefixed() {
             self.workers.rows = 2;
         }
+        let has_room = !self.has_tenants() && !self.has_etcd();
+        if has_room && Random::new(self.seed, 9).chance(APPLICATIONS_PERCENT) {
+            self.workers.applications = 2;
+            self.workers.waiters = 2;
+            self.workers.backs_up_applications = self.workers.backup > 0;
+        }
         if self.has_tenants() {
             self.shape_for_tenants();
         }
@@ -668,6 +685,11 @@ impl Plan {
         self.workload() == Workload::EtcdLeaseChurn
     }
 
+    /// Whether clients use expiry, waiting and logs.
+    pub(crate) fn has_applications(&self) -> bool {
+        self.workers.applications + self.workers.waiters > 0
+    }
+
     /// Whether an operator changes the cluster.
     pub(crate) fn has_operator(&self) -> bool {
         self.workload() == Workload::Operator
@@ -740,6 +762,7 @@ mod tests {
             runs(&|plan| plan.workers.mortal > 0),
             runs(&|plan| plan.workers.client_go > 0),
             runs(&|plan| plan.workers.one_shot > 1),
+            runs(&Plan::has_applications),
         ] {
             assert!((12..52).contains(&some), "{some} of 64");
         }

@@ -191,6 +191,22 @@ static NAMED_ONLY: &[Scenario] = {
         scenario("one-shot-timestamps", &[CrashPlacement], &[], 6000, few_one_shots),
         // The same oracle, with transactions that commit just above a read at another's commit timestamp.
         scenario("commit-timestamps", &[CrashPlacement], &[SmallLogBatch], 6000, overtaken),
+        // Values expire, logs grow and transactions wait, under backups, while leaders fail and bounds change.
+        scenario(
+            "applications",
+            &[Split, Merge, Merge, TransferLeader, TransferLeader, Crash, Isolate, Deaf, PowerLoss],
+            &[HeldWrite, LoseAnswer],
+            1500,
+            applications,
+        ),
+        // Transactions wait at leaders that crash, are cut off, or lose their replicas.
+        scenario(
+            "waiters",
+            &[Crash, Isolate, ChangeMembers, ChangeMembers, Merge],
+            &[],
+            1200,
+            waiters,
+        ),
         // Pessimistic transactions queue for the same locks, while leaders and bounds change.
         scenario("lock-queues", &[TransferLeader, Split, Merge, Crash], &[], 900, lock_queues),
         // Many transactions read after their snapshots have been collected.
@@ -422,6 +438,28 @@ fn one_shots(plan: &mut Plan) {
     let workers = &mut plan.workers;
     (workers.one_shot, workers.bank, workers.register, workers.client_go) = (8, 1, 1, 2);
     (plan.modes.pessimistic, plan.modes.serializable) = (50, 50);
+}
+
+/// Every second seed also has a feed, and every fourth keeps its skewed clocks.
+fn applications(plan: &mut Plan) {
+    let wall_off_ms = plan.wall_off_ms.clone();
+    light(plan);
+    if plan.seed.is_multiple_of(4) {
+        plan.wall_off_ms = wall_off_ms;
+    }
+    plan.workers.applications = 8;
+    plan.workers.waiters = 4;
+    plan.workers.backs_up_applications = true;
+    plan.workers.feed = plan.seed % 2;
+    plan.modes.pessimistic = 40;
+    plan.modes.serializable = 50;
+}
+
+fn waiters(plan: &mut Plan) {
+    light(plan);
+    short_logs(plan);
+    plan.workers.applications = 1;
+    plan.workers.waiters = 12;
 }
 
 fn write_skew(plan: &mut Plan) {

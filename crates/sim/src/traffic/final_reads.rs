@@ -4,7 +4,9 @@ use cribwork_client::ClientError;
 use cribwork_types::Timestamp;
 
 use super::txn_mode::{TxnMode, read_steps};
-use super::{Worker, append, bank, delete_range, raw, register, retry, slow_txn, tenants, ttl};
+use super::{
+    Worker, append, applications, bank, delete_range, raw, register, retry, slow_txn, tenants, ttl,
+};
 use cribwork_checker::Step;
 
 /// Reads every key that any worker may have written.
@@ -17,6 +19,9 @@ pub(super) async fn read_everything(mut worker: Worker) {
     let shared = worker.shared.clone();
     while shared.has_tenants && !tenants::check_total(&mut worker).await {}
     ttl::check_timestamps_advance(&worker).await;
+    if shared.has_applications {
+        applications::read_everything(&worker).await;
+    }
     retry(&shared, || lock_everything(&worker)).await;
     retry(&shared, async || {
         let begun = worker.begin();

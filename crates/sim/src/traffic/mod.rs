@@ -5,6 +5,7 @@
 //! - `commit_reads`: a read at every commit timestamp that a client is given.
 //! - `go`: the same transactions through the client-go model.
 //! - `one_shot`: one-shot transactions on the same keys.
+//! - `applications`: expiry, waiting and logs.
 //! - `destroyed`: transactions whose keys are destroyed before they end.
 //! - `backup`: backups of the bank, and restores.
 //! - `feed`: change feeds and cursors.
@@ -18,6 +19,7 @@
 //! - `final_reads`: reads of every key after the faults are healed.
 
 mod append;
+pub(crate) mod applications;
 mod backup;
 mod bank;
 mod commit_reads;
@@ -140,6 +142,8 @@ pub(crate) struct Shared {
     pub(crate) site: Mutex<operator::Site>,
     /// The one-shot transactions.
     pub(crate) one_shots: Mutex<one_shot::Record>,
+    /// The transactions with expiry, waiting and logs.
+    pub(crate) applications: Mutex<applications::Record>,
     /// What the feeds have delivered.
     pub(crate) feed: Mutex<feed::Delivered>,
     /// The history of the etcd clients.
@@ -162,6 +166,8 @@ pub(crate) struct Shared {
     has_tenants: bool,
     /// [`Plan::has_etcd`].
     has_etcd: bool,
+    /// [`Plan::has_applications`].
+    has_applications: bool,
     /// [`Plan::has_operator`].
     pub(crate) has_operator: bool,
     /// Whether the keys share a prefix.
@@ -189,6 +195,7 @@ impl Shared {
             operator: Mutex::default(),
             site: Mutex::new(operator::Site::new(plan.nodes)),
             one_shots: Mutex::default(),
+            applications: Mutex::default(),
             feed: Mutex::default(),
             etcd: Mutex::default(),
             go_findings: Arc::default(),
@@ -200,6 +207,7 @@ impl Shared {
             wall_off_max_ms: plan.wall_off_max_ms(),
             has_tenants: plan.has_tenants(),
             has_etcd: plan.has_etcd(),
+            has_applications: plan.has_applications(),
             has_operator: plan.has_operator(),
             has_prefix: plan.layout().is_prefixed(),
             has_splits: plan.has(FaultKind::Split),
@@ -231,6 +239,7 @@ impl Shared {
         found.extend_from_slice(self.tenants.lock().violations());
         found.extend_from_slice(self.rows.lock().violations());
         found.extend_from_slice(self.operator.lock().violations());
+        found.extend_from_slice(self.applications.lock().results.violations());
         found.extend(self.feed.lock().violations());
         found.extend_from_slice(self.etcd.lock().results.violations());
         found
@@ -417,7 +426,10 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'_>, plan: &Plan, shared: &Arc<Shared
         + workers.mortal
         + workers.straggler
         + workers.client_go
-        + workers.rows;
+        + workers.rows
+        + workers.applications
+        + workers.waiters
+        + u64::from(workers.backs_up_applications);
     let keyspaces = workers.keyspaces + u64::from(workers.restores_keyspaces);
     let unrecovered = match plan.network_fault() {
         Some(_) => CLIENTS.len() as u64,
@@ -485,9 +497,8 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     };
     tasks.extend(here(0, workers.raw).into_iter().map(|it| tokio::spawn(it.run(raw::once))));
     tasks.extend(here(1, workers.append).into_iter().map(|it| tokio::spawn(it.run(append::once))));
-    for worker in here(0, workers.register) {
-        tasks.push(tokio::spawn(worker.run(register::once)));
-    }
+    let registers = here(0, workers.register).into_iter();
+    tasks.extend(registers.map(|it| tokio::spawn(it.run(register::once))));
     tasks.extend(here(1, workers.bank).into_iter().map(|it| tokio::spawn(it.run(bank::transfer))));
     // Each timestamp that these take moves the oracle towards the commit of an overtaken transaction.
     let is_slow = workers.overtaken > 0 || shared.has_operator;
@@ -501,12 +512,9 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     for worker in here(1, workers.sweep) {
         tasks.push(tokio::spawn(worker.run(delete_range::once)));
     }
-    for worker in here(1, workers.mortal) {
-        tasks.push(tokio::spawn(worker.run(ttl::once)));
-    }
-    for worker in here(0, workers.straggler) {
-        tasks.push(tokio::spawn(worker.run(slow_txn::once)));
-    }
+    tasks.extend(here(1, workers.mortal).into_iter().map(|it| tokio::spawn(it.run(ttl::once))));
+    let stragglers = here(0, workers.straggler).into_iter();
+    tasks.extend(stragglers.map(|it| tokio::spawn(it.run(slow_txn::once))));
     let overtaken = here(0, workers.overtaken).into_iter();
     tasks.extend(overtaken.map(|it| tokio::spawn(it.run(slow_txn::overtaken))));
     for worker in here(0, workers.client_go) {
@@ -528,6 +536,10 @@ async fn run_workers(shared: Arc<Shared>, number: usize, workers: crate::plan::W
     tasks.extend(here(1, workers.destroyers).into_iter().map(|it| spawn_local(destroyed::run(it))));
     let restorer = here(1, u64::from(workers.restores_keyspaces)).into_iter();
     tasks.extend(restorer.map(|it| spawn_local(it.run(backup::delete_and_restore_keyspace))));
+    tasks.extend(here(0, workers.applications).into_iter().map(applications::run).map(spawn_local));
+    tasks.extend(here(1, workers.waiters).into_iter().map(applications::wait).map(spawn_local));
+    let backups = here(0, u64::from(workers.backs_up_applications)).into_iter();
+    tasks.extend(backups.map(backup::back_up_applications).map(spawn_local));
     tasks.push(tokio::spawn(run_admin_ops(shared.clone(), client.clone(), number)));
     for task in tasks {
         // A worker that panics ends the simulation by itself.
@@ -576,6 +588,7 @@ async fn set_up(shared: &Arc<Shared>, workers: crate::plan::Workers) {
         retry(shared, async || client.split_raw(raw_keys.clone()).await).await;
     }
     keys.extend(lists);
+    keys.extend(shared.has_applications.then(applications::keys::middle));
     if shared.links.is_some() {
         // Fewer ranges take less CPU time. Transactions and raw keys still span two each.
         keys = vec![bank::key(4), append::key(5), raw::key(10)];

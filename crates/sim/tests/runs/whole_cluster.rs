@@ -158,6 +158,45 @@ fn the_one_shot_checker_finds_the_mutants_of_the_leader() {
 }
 
 #[test]
+fn values_expire_logs_grow_and_waiters_wake_under_faults() {
+    let checked = &clean("applications", "10s", &[])["checked"];
+    for event in [
+        "deadlines",
+        "deadline-boundaries",
+        "expiries",
+        "expired-deletions",
+        "logs",
+        "log-repeats",
+        "waiters",
+        "waits-woken-at-nodes",
+        "waits-woken-in-clients",
+        "application-backups",
+        "feed-versions",
+    ] {
+        assert!(checked[event].as_u64() > Some(0), "no {event}: {checked}");
+    }
+}
+
+#[test]
+fn an_expired_value_a_gap_in_a_log_and_a_missed_wake_up_are_found() {
+    for (mutant, scenario, checker) in [
+        ("expired-value-read", "applications", "deadlines"),
+        ("log-skips-an-entry", "applications", "logs"),
+        ("waiter-not-woken", "waiters", "waiters"),
+    ] {
+        let is_found = (1..=5).any(|seed| {
+            let mut run = Command::new(binary());
+            run.args(["run", "--scenario", scenario, "--duration", "2s", "--output", "json"]);
+            run.args(["--seed", &seed.to_string(), "--until", checker]);
+            let output = run.env("CRIBWORK_MUTANT", mutant).output().unwrap();
+            let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+            report["violations"].as_array().unwrap().iter().any(|it| it["checker"] == checker)
+        });
+        assert!(is_found, "no seed found {mutant}");
+    }
+}
+
+#[test]
 fn stores_join_and_leave_and_lose_their_disks() {
     let reports = [clean("store-changes", "40s", &[]), clean("lost-disks", "10s", &[])];
     for kind in ["join-store", "leave-store", "lose-disk"] {

@@ -148,7 +148,11 @@ async fn balances(repository: &Repository, manifest: &Manifest) -> Op {
 }
 
 /// Compares the state at a timestamp within an increment with the cluster's snapshot, if that still exists.
-async fn compare_random_time(worker: &mut Worker, repository: &Repository, manifest: &Manifest) {
+pub(super) async fn compare_random_time(
+    worker: &mut Worker,
+    repository: &Repository,
+    manifest: &Manifest,
+) {
     let Some(increment) = &manifest.increment else { return };
     let ts = Timestamp(worker.random.within(increment.from + 1..manifest.timestamp + 1));
     compare(worker, repository, ts).await;

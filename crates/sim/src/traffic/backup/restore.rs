@@ -2,12 +2,13 @@
 //! must end with exactly those keys, and a paused one must not overwrite later writes.
 
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use cribwork_backup::{BackupError, CreateOptions, RestoreOptions, RestorePoint, Selection};
 use cribwork_client::{Client, ClientError, KvPair};
 use cribwork_types::KeyRange;
+use cribwork_types::expiry::Expiry;
 use tokio::time::timeout;
 
 use super::history;
@@ -19,6 +20,8 @@ use crate::traffic::{Phase, Worker, retry};
 const RESUMED_FOR: Duration = Duration::from_secs(3);
 /// The number of the client that only paused restores use. A paused request could block others of the same client.
 const PAUSED_CLIENT: usize = 102;
+/// The deadline of the first key of each round: the year 2100, in Unix milliseconds.
+const DEADLINE_MS: u64 = 4_102_444_800_000;
 
 pub(in crate::traffic) async fn restore_own_keys(mut worker: Worker) {
     let (paused_client, mut is_done) = (worker.shared.connect(PAUSED_CLIENT).await, false);
@@ -79,8 +82,12 @@ impl Data {
     /// Writes the transactional keys, or deletes them.
     async fn write_txn(&self, client: &Client, is_delete: bool) -> Result<(), ClientError> {
         let transaction = client.begin().await?;
-        for (key, value) in self.txn.iter().cloned() {
-            if is_delete { transaction.delete(key)? } else { transaction.put(key, value)? }
+        for (at, (key, value)) in self.txn.iter().cloned().enumerate() {
+            match at {
+                _ if is_delete => transaction.delete(key)?,
+                0 => transaction.put_expiring(key, value, Expiry::At(DEADLINE_MS))?,
+                _ => transaction.put(key, value)?,
+            }
         }
         transaction.commit().await.map(drop)
     }
@@ -88,12 +95,15 @@ impl Data {
     async fn check(&self, worker: &Worker, when: &str) {
         let (client, span) = (&worker.client, || self.span.clone());
         let read = async || {
-            let txn = client.snapshot(client.timestamp().await?).scan(span(), 100).await?;
-            Ok((txn, client.raw().scan(span(), 100).await?))
+            let snapshot = client.snapshot(client.timestamp().await?);
+            let txn = snapshot.scan(span(), 100).await?;
+            let deadline = snapshot.get_with_deadline(self.txn[0].0.clone()).await?;
+            Ok((txn, deadline.and_then(|(_, it)| it), client.raw().scan(span(), 100).await?))
         };
-        let (txn, raw) = retry(&worker.shared, read).await;
-        if txn != self.txn || raw != self.raw {
-            let what = format!("{when}, {} holds {txn:?} and {raw:?}", self.span);
+        let (txn, deadline, raw) = retry(&worker.shared, read).await;
+        let due = SystemTime::UNIX_EPOCH + Duration::from_millis(DEADLINE_MS);
+        if txn != self.txn || raw != self.raw || deadline != Some(due) {
+            let what = format!("{when}, {} holds {txn:?} ({deadline:?}) and {raw:?}", self.span);
             worker.shared.backups.lock().violation("restore", what);
         }
     }

@@ -11,7 +11,7 @@ use cribwork_types::{KeyRange, SpanSet, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use super::probed_keys;
-use crate::traffic::{BANK_TOTAL, Phase, Worker, bank};
+use crate::traffic::{BANK_TOTAL, Phase, Worker, applications, bank};
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
@@ -98,8 +98,13 @@ impl Consumer {
         }
         drop(feed);
         // The first checkpoint of the session: a read at the newest one would keep a late commit from going below it.
-        let Some((ts, rows)) = checkpoint else { return Ok(()) };
-        let stored = self.snapshot(ts).await?;
+        let Some((ts, mut rows)) = checkpoint else { return Ok(()) };
+        let mut stored = self.snapshot(ts).await?;
+        // A feed shows an expiry only later, as a deletion. These keys are compared version by version, at the end.
+        let expiring = applications::keys::span();
+        [&mut rows, &mut stored]
+            .into_iter()
+            .for_each(|it| it.retain(|key, _| !expiring.contains(key)));
         self.worker.shared.feed.lock().count("feed-snapshots");
         if stored != rows {
             let differs = |key: &&Bytes| stored.get(*key) != rows.get(*key);
@@ -117,6 +122,9 @@ impl Consumer {
         *position = feed.position().clone();
         match event {
             FeedEvent::Change(change) => {
+                if let Some(deadline_ms) = feed.deadline_ms() {
+                    delivered.add_deadline(change, deadline_ms);
+                }
                 match &change.value {
                     Some(value) => rows.insert(change.key.clone(), value.clone()),
                     None => rows.remove(&change.key),

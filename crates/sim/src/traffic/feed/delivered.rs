@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use cribwork_checker::{Blob, History, Op, Outcome, Step, Txn};
+use cribwork_checker::{Blob, History, Op, Outcome, Step, Txn, Version};
 use cribwork_client::feed::{Change, FeedEvent, Position};
 use cribwork_types::Timestamp;
 
@@ -17,6 +17,8 @@ pub(crate) struct Delivered {
     covered: Vec<RangeInclusive<u64>>,
     /// The changes of each transaction, by its start timestamp.
     transactions: BTreeMap<u64, Vec<Change>>,
+    /// The deadlines of changes in milliseconds, by key and commit timestamp.
+    deadlines: BTreeMap<(Bytes, Timestamp), u64>,
     position: Option<Position>,
     /// The transaction whose last change has not come yet.
     open: Option<Timestamp>,
@@ -67,6 +69,35 @@ impl Delivered {
                     *covered = *covered.start()..=ts.get();
                 }
             }
+        }
+    }
+
+    pub(super) fn add_deadline(&mut self, change: &Change, deadline_ms: u64) {
+        self.deadlines.insert((change.key.clone(), change.commit_ts), deadline_ms);
+    }
+
+    /// Checks that the feed has exactly the versions of `key` that its checkpoints cover, each with its deadline.
+    pub(in crate::traffic) fn compare_versions<'v>(
+        &mut self,
+        key: &Bytes,
+        versions: impl Iterator<Item = (&'v Version, u64)>,
+    ) {
+        let is_covered = |ts: u64| self.covered.iter().any(|it| it.contains(&ts));
+        let stored = versions.filter(|(it, _)| is_covered(it.commit_ts));
+        let stored: Vec<_> = stored.map(|(it, ms)| (it.commit_ts, it.value.clone(), ms)).collect();
+        let changes = self.transactions.values().flatten();
+        let changes = changes.filter(|it| it.key == key && is_covered(it.commit_ts.get()));
+        let version = |it: &Change| {
+            let deadline_ms = self.deadlines.get(&(key.clone(), it.commit_ts)).copied();
+            (it.commit_ts.get(), it.value.clone().map(Blob::from), deadline_ms.unwrap_or(0))
+        };
+        let mut fed: Vec<_> = changes.map(version).collect();
+        fed.sort();
+        *self.counts.entry("feed-versions").or_default() += stored.len() as u64;
+        if fed != stored {
+            let same = fed.iter().zip(&stored).take_while(|(one, other)| one == other).count();
+            let (fed, stored) = (fed.get(same), stored.get(same));
+            self.violation(format!("{key:?} has the version {stored:?}, and the feed has {fed:?}"));
         }
     }
 

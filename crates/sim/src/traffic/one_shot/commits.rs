@@ -74,7 +74,7 @@ pub(in crate::traffic) async fn transfer(worker: &mut Worker, entries: Vec<(Byte
     commit(worker, snapshot, changes).await
 }
 
-fn any_node(worker: &mut Worker) -> usize {
+pub(in crate::traffic) fn any_node(worker: &mut Worker) -> usize {
     1 + worker.random.below(worker.shared.nodes as u64) as usize
 }
 
@@ -114,7 +114,10 @@ pub(super) async fn read(
     Some(Snapshot { response, spans })
 }
 
-async fn read_once(worker: &mut Worker, request: ReadRequest) -> Option<ReadResponse> {
+pub(in crate::traffic) async fn read_once(
+    worker: &mut Worker,
+    request: ReadRequest,
+) -> Option<ReadResponse> {
     let node = any_node(worker);
     call_node(&worker.shared, node, NODE_TIMEOUT, async |mut it| it.read(request).await).await.ok()
 }
@@ -161,14 +164,20 @@ pub(super) async fn commit(
     is_decided
 }
 
+/// How long the client waits for a node.
+pub(in crate::traffic) fn draw_patience(worker: &mut Worker) -> Duration {
+    let gives_up = worker.shared.phase() == Phase::Load && worker.random.chance(IMPATIENT_PERCENT);
+    if gives_up { worker.random.millis(0..IMPATIENCE_MAX_MS) } else { NODE_TIMEOUT }
+}
+
 /// Sends `request` to one node, or to two at once.
-async fn send(worker: &mut Worker, request: &CommitRequest) -> Vec<Result<Outcome, Reply>> {
+pub(in crate::traffic) async fn send(
+    worker: &mut Worker,
+    request: &CommitRequest,
+) -> Vec<Result<Outcome, Reply>> {
     let mut calls = Vec::new();
     for _ in 0..1 + u8::from(worker.random.chance(DUPLICATE_PERCENT)) {
-        let gives_up =
-            worker.shared.phase() == Phase::Load && worker.random.chance(IMPATIENT_PERCENT);
-        let limit: Duration =
-            if gives_up { worker.random.millis(0..IMPATIENCE_MAX_MS) } else { NODE_TIMEOUT };
+        let limit = draw_patience(worker);
         calls.push((any_node(worker), limit, request.clone()));
     }
     let shared = &*worker.shared;

@@ -11,7 +11,7 @@ pub(super) mod commits;
 mod record;
 mod requests;
 pub(super) mod skew;
-mod unreliable;
+pub(super) mod unreliable;
 pub(super) mod wire;
 
 use std::sync::Arc;

@@ -22,14 +22,14 @@ use crate::traffic::{Phase, Shared};
 const DELAYS_MAX_MS: [u64; 4] = [30, 300, 1500, 4000];
 
 /// One client, from its start to its death.
-pub(super) struct Process {
+pub(in crate::traffic) struct Process {
     client: Client,
     faults: Arc<Faults>,
 }
 
 impl Process {
     /// Connects a new client. `number` seeds its choices.
-    pub(super) async fn start(shared: &Arc<Shared>, number: u64) -> Self {
+    pub(in crate::traffic) async fn start(shared: &Arc<Shared>, number: u64) -> Self {
         let random = Mutex::new(Random::new(number, 1));
         let faults = Arc::new(Faults { shared: shared.clone(), random, is_dead: false.into() });
         let wrap =
@@ -38,12 +38,12 @@ impl Process {
         Self { client, faults }
     }
 
-    pub(super) fn client(&self) -> &Client {
+    pub(in crate::traffic) fn client(&self) -> &Client {
         &self.client
     }
 
     /// From now on, the client's background tasks send nothing to stores. Requests that are on their way still arrive.
-    pub(super) fn kill(self) {
+    pub(in crate::traffic) fn kill(self) {
         self.faults.is_dead.store(true, Ordering::Relaxed);
         self.faults.shared.one_shots.lock().count("one-shot-deaths");
     }

@@ -20,7 +20,7 @@ pub(in crate::traffic) const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The codes of a value that is not an integer, and of an overflow.
 const INAPPLICABLE: [&str; 2] = ["CW-ONESHOT-NOT-INTEGER", "CW-ONESHOT-OVERFLOW"];
 
-pub(super) fn bytes(blob: &Blob) -> Bytes {
+pub(in crate::traffic) fn bytes(blob: &Blob) -> Bytes {
     Bytes::copy_from_slice(blob)
 }
 
@@ -45,14 +45,18 @@ pub(super) async fn through_client(shared: &Shared, client: &Client, request: &R
             let found = (!unmet.repeated).then(|| state(unmet.found));
             Reply::Unmet { condition: unmet.condition, found }
         }
-        Err(error) => {
-            shared.failed(&error);
-            match &error {
-                ClientError::Refused { server_code, .. } => failure(Some(server_code)),
-                other => failure(Some(other.code())),
-            }
-        }
+        Err(error) => client_failure(shared, &error).0,
     }
+}
+
+/// The reply that an error of the Rust client stands for, and its code.
+pub(in crate::traffic) fn client_failure(shared: &Shared, error: &ClientError) -> (Reply, String) {
+    shared.failed(error);
+    let code = match error {
+        ClientError::Refused { server_code, .. } => server_code,
+        other => other.code(),
+    };
+    (failure(Some(code)), code.to_owned())
 }
 
 fn for_client(request: &Request) -> OneShot {
@@ -110,7 +114,7 @@ pub(super) async fn through_node(shared: &Shared, node: usize, request: &Request
     call.await.map_or_else(|(reply, _)| reply, from_node)
 }
 
-pub(super) fn for_node(request: &Request) -> pb::ApplyRequest {
+pub(in crate::traffic) fn for_node(request: &Request) -> pb::ApplyRequest {
     let conditions = request.conditions.iter().map(|(key, test)| {
         let test = match *test {
             Test::Equals(ref value) => condition::Test::Equals(bytes(value)),
@@ -141,8 +145,11 @@ pub(super) fn for_node(request: &Request) -> pb::ApplyRequest {
     }
 }
 
-fn from_node(response: pb::ApplyResponse) -> Reply {
-    let state = |it: pb::KeyState| State { value: it.value.map(Blob::from), version: it.version };
+pub(in crate::traffic) fn state(state: pb::KeyState) -> State {
+    State { value: state.value.map(Blob::from), version: state.version }
+}
+
+pub(in crate::traffic) fn from_node(response: pb::ApplyResponse) -> Reply {
     let is_new = !response.repeated;
     match response.outcome {
         Some(apply_response::Outcome::Applied(pb::Applied { commit_ts, keys, .. })) => {
