@@ -88,7 +88,12 @@ func TestKeysAreShownAsTuplesOrAsText(t *testing.T) {
 	for packed, wanted := range map[string]string{
 		"\x02user\x00\x150":                    `("user", 48)`,
 		"\x02orders\x00":                       `("orders",)`,
-		"\x01\xff\x00\x05\x00\xff\x27\x00":     `(b"\xff", (null, true))`,
+		"\x01\xff\x00\x05\x00\xff\x27\x00":     `(b"\xff", (None, True))`,
+		"\x02orders\x00\xff":                   `("orders",)+0xff`,
+		"\x02\\a\a\x00\x01ä\x00":               `("\\a\x07", b"\xc3\xa4")`,
+		"\x20\x3f\xff\xff\xff\x26":             `(Float32(-2.0), False)`,
+		"\x00\x00\x15\x01":                     `"\x00\x00\x15\x01"`,
+		"\xff":                                 `"\xff"`,
 		"\x21\xc0\x00\x00\x00\x00\x00\x00\x00": `(2.0,)`,
 		"user/48":                              `"user/48"`,
 		"0123456789abcdefg":                    `"0123456789abcdefg"`,

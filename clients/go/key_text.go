@@ -14,12 +14,20 @@ import (
 // An error shows at most so many characters of a key.
 const briefRunesMax = 200
 
-// FormatKey shows a key to people. A packed tuple looks like ("user", 48), and any other key like a string in Go.
+// The command line does not know these escapes of Go. The first pair passes over an escaped backslash.
+var portable = strings.NewReplacer(`\\`, `\\`, `\a`, `\x07`, `\b`, `\x08`, `\v`, `\x0b`, `\f`, `\x0c`)
+
+// FormatKey shows a key to people. A packed tuple looks like ("user", 48), which the cribwork command accepts as a key.
+// The counter of a log looks like ("orders",)+0xff, and any other key like a string in Go.
 func FormatKey(key []byte) string {
-	// Some texts are valid tuples too, such as a zero followed by 16 more characters.
+	// Some texts are valid tuples too, such as the digit 0 and 16 more characters. So are many numbers in binary.
 	isText := utf8.Valid(key) && !bytes.ContainsFunc(key, func(r rune) bool { return !unicode.IsPrint(r) })
-	if elements, fault := tuples.Unpack[[]any, [16]byte](key); !isText && fault == "" {
-		return formatElement(elements)
+	if !isText && key[0] != 0 {
+		for suffix, packed := range [][]byte{key, bytes.TrimSuffix(key, []byte{0xff})} {
+			if elements, fault := tuples.Unpack[[]any, [16]byte](packed); fault == "" && len(elements) > 0 {
+				return formatElement(elements) + strings.Repeat("+0xff", suffix)
+			}
+		}
 	}
 	return strconv.Quote(string(key))
 }
@@ -36,19 +44,27 @@ func brief(key []byte) string {
 func formatElement(element any) string {
 	switch value := element.(type) {
 	case nil:
-		return "null"
-	case string:
-		return strconv.Quote(value)
-	case []byte:
-		return "b" + strconv.Quote(string(value))
-	case [16]byte:
-		return fmt.Sprintf(`uuid("%x-%x-%x-%x-%x")`, value[:4], value[4:6], value[6:8], value[8:10], value[10:])
-	case float32, float64:
-		text := fmt.Sprint(value)
-		if strings.Trim(text, "-0123456789") == "" {
-			return text + ".0"
+		return "None"
+	case bool:
+		if value {
+			return "True"
 		}
-		return text
+		return "False"
+	case string:
+		return portable.Replace(strconv.Quote(value))
+	case []byte:
+		var text strings.Builder
+		for i := range value {
+			quoted := strconv.Quote(string(value[i : i+1]))
+			text.WriteString(quoted[1 : len(quoted)-1])
+		}
+		return `b"` + portable.Replace(text.String()) + `"`
+	case [16]byte:
+		return fmt.Sprintf(`UUID("%x-%x-%x-%x-%x")`, value[:4], value[4:6], value[6:8], value[8:10], value[10:])
+	case float32:
+		return "Float32(" + withPoint(fmt.Sprint(value)) + ")"
+	case float64:
+		return withPoint(fmt.Sprint(value))
 	case []any:
 		parts := make([]string, len(value))
 		for i, inner := range value {
@@ -60,4 +76,12 @@ func formatElement(element any) string {
 		return "(" + strings.Join(parts, ", ") + ")"
 	}
 	return fmt.Sprint(element)
+}
+
+// withPoint keeps a float from looking like an integer.
+func withPoint(number string) string {
+	if strings.Trim(number, "-0123456789") == "" {
+		return number + ".0"
+	}
+	return number
 }
