@@ -19,6 +19,9 @@ const (
 	pollsPerLinkMax = 500
 	// A connection with polls is probed so often. gRPC's own pings are at least 10 s apart, and a proxy answers them.
 	keepalivePeriod = 2 * time.Second
+	// After a probe has failed, those of its endpoint get the longest time for a while. The node may only be overloaded,
+	// and each connection that is given up adds hundreds of new polls to its load.
+	leniencyPeriod = time.Minute
 )
 
 // waitEndpoint has the connections on which an endpoint gets polls. They carry no other calls, so that waiters delay
@@ -27,8 +30,8 @@ type waitEndpoint struct {
 	// links has those that take new polls.
 	links        []*waitLink
 	avoidedUntil time.Time
-	// failures counts the probes in a row that have failed.
-	failures int
+	// probeFailedAt is when a probe last failed.
+	probeFailedAt time.Time
 }
 
 // waitLink is a connection for polls. A silent poll says nothing about its node, so probes decide whether that is alive.
@@ -150,7 +153,10 @@ func (l *waitLink) review() (timeout time.Duration, needsProbe bool) {
 		l.retire()
 		l.end(nil)
 	}
-	return min(probeTimeout<<min(l.endpoint.waits.failures/2, 2), probeTimeoutMax), l.polls > 0
+	if time.Since(l.endpoint.waits.probeFailedAt) < leniencyPeriod {
+		return probeTimeoutMax, l.polls > 0
+	}
+	return probeTimeout, l.polls > 0
 }
 
 func (l *waitLink) probe(timeout time.Duration) {
@@ -166,13 +172,12 @@ func (l *waitLink) probe(timeout time.Duration) {
 	defer l.pool.mutex.Unlock()
 	switch {
 	case failure == nil || !failure.blamesNode():
-		l.endpoint.waits.failures = 0
 		return
 	case failure.status == codes.DeadlineExceeded && !wasSent.Load() && l.GetState() == connectivity.Ready && l.polls > 1:
 		// The peer takes no more calls on this connection, so some of its polls may not have been sent either.
 		l.pool.pollsMax = min(l.pool.pollsMax, l.polls/2)
 	default:
-		l.endpoint.waits.failures++
+		l.endpoint.waits.probeFailedAt = time.Now()
 		l.avoid(avoidMax)
 	}
 	l.retire()
