@@ -59,9 +59,10 @@ def test_the_holders_of_a_lock_take_turns_with_rising_tokens(page: Page) -> None
     def hold(number: int) -> None:
         token = db.run(page["lock"], b"%d" % number, 600).commit_ts
         held.append(token)
+        db.run(page["unlock"], b"an earlier holder")
         assert db.get("lock") == b"%d" % number
         held.append(token)
-        db.delete("lock")
+        db.run(page["unlock"], b"%d" % number)
 
     with ThreadPoolExecutor(6) as pool:
         list(pool.map(hold, range(12)))
