@@ -1,13 +1,37 @@
 //! The released forms of the operations, whose results cannot gain fields.
 
+use bytes::Bytes;
 use cribwork_client::Client;
 
 use crate::{
     Backup, BackupError, Check, CreateOptions, Created, Entry, FollowEvent, FollowOptions,
-    Manifest, PruneOptions, Pruned, Repository, Selection, Survey,
+    Manifest, Part, PruneOptions, Pruned, Repository, Selection, Survey,
 };
 
+/// One key and its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    /// The user key.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// When the key expires, in Unix seconds. The deadline of a transactional key is rounded down.
+    pub expires_s: Option<u64>,
+}
+
 impl Repository {
+    /// Reads the rows of one part, and checks them against the manifest.
+    ///
+    /// # Errors
+    /// [`BackupError`] if its file is missing or damaged.
+    pub async fn rows(&self, part: &Part) -> Result<Vec<Row>, BackupError> {
+        let rows = self.read_rows(part).await?.into_iter().map(|row| {
+            let expires_s = row.expires_s.or(row.deadline_ms.map(|ms| ms / 1000));
+            Row { key: row.key, value: row.value, expires_s }
+        });
+        Ok(rows.collect())
+    }
+
     /// Appends an increment with a copy of the raw keys. If that is impossible, or the options say so, it appends a
     /// full backup: a snapshot of the transactional keys, and the current raw keys. A backup of all keys includes the
     /// etcd namespaces, settings and security records that the user may read.

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use cribwork_client::ClientError;
+use cribwork_types::tuple_text::Quoted;
 use cribwork_types::{CodedError, KeyRange, Timestamp};
 
 use crate::format::{FORMAT, KeyKind};
@@ -84,7 +85,7 @@ pub enum BackupError {
         why: String,
     },
     /// The target of a restore has data.
-    #[error("the target is not empty: it has the {keyspace} key \"{}\"", .key.escape_ascii())]
+    #[error("the target is not empty: it has the {keyspace} key {}", Quoted(.key))]
     NotEmpty {
         /// The key's keyspace.
         keyspace: KeyKind,

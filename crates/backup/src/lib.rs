@@ -45,13 +45,14 @@ pub use cluster::{
 };
 #[doc(hidden)]
 pub use cluster::{Replacement, delete_namespace, is_as_imported, is_being_deleted, is_deleted};
+pub use compat::Row;
 #[doc(hidden)]
 pub use create::Backup;
 pub use create::{CreateOptions, Created, FollowEvent, FollowOptions, FullReason};
 pub use error::BackupError;
 pub use format::{
     DataFile, Digest, FORMAT, Increment, KeyKind as Keyspace, LeaseTable, Manifest,
-    NamespaceBackup, Part, Row, describe_spans, describe_ts, format_time,
+    NamespaceBackup, Part, describe_spans, describe_ts, format_time,
 };
 #[doc(hidden)]
 pub use format::{Details, KeyKind, Keys, NewKey, Omission, OmissionKind, SavedKeyspace};

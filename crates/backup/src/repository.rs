@@ -17,8 +17,8 @@ use crate::format::changes::{self, Bounds};
 use crate::format::index::{self, INDEX_FILE_BYTES_MAX, INDEX_FILES_PER_MANIFEST, IndexFile};
 use crate::format::rows::{self, Row};
 use crate::format::{
-    DataFile, DecryptError, Details, FORMAT, Keys, MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX,
-    Manifest, ManifestError, Part, Stored, encoded_bytes, names, sha256,
+    DETAILS_FORMAT, DataFile, DecryptError, Details, Keys, MANIFEST_BYTES_MAX,
+    MANIFEST_FILE_BYTES_MAX, Manifest, ManifestError, Part, Stored, encoded_bytes, names, sha256,
 };
 use crate::progress::{Progress, Stage};
 use crate::storage::{FileInfo, Storage, StorageError};
@@ -164,10 +164,7 @@ impl Repository {
     }
 
     /// Reads the rows of one part, and checks them against the manifest.
-    ///
-    /// # Errors
-    /// [`BackupError`] if its file is missing or damaged.
-    pub async fn rows(&self, part: &Part) -> Result<Vec<Row>, BackupError> {
+    pub(crate) async fn read_rows(&self, part: &Part) -> Result<Vec<Row>, BackupError> {
         let Some(file) = &part.file else { return Ok(Vec::new()) };
         rows::decode(&self.load(file).await?, file, &part.span)
             .map_err(|why| BackupError::damaged(&file.name, why))
@@ -245,7 +242,7 @@ impl Repository {
     }
 
     async fn verify_part(&self, part: &Part) -> Result<(), BackupError> {
-        self.rows(part).await?;
+        self.read_rows(part).await?;
         self.progress.advance(part.file.as_ref().map_or(0, |file| file.bytes));
         Ok(())
     }
@@ -295,7 +292,7 @@ impl Repository {
         }
         drop(encoder);
         if !files.is_empty() {
-            manifest.format = FORMAT;
+            manifest.format = manifest.format.max(DETAILS_FORMAT);
         }
         Ok(files)
     }

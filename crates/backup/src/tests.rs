@@ -1,5 +1,6 @@
 //! Tests of a repository in memory. Those that need a cluster start a `node`.
 
+mod deadlines;
 mod encryption;
 mod fake_namespaces;
 mod feeds;
@@ -75,7 +76,7 @@ async fn verify_all(repository: &Repository) -> Result<(), BackupError> {
 async fn uncommitted(repository: &Repository, number: u64) -> Manifest {
     let timestamp = Timestamp::new(number * HOUR_MS, 7).get();
     let (run, mut writer) = (names::run(timestamp, 0), FileWriter::new());
-    writer.add(&Row { key: "k".into(), value: number.to_string().into(), expires_s: None });
+    writer.add(&format::Row::new("k".into(), number.to_string().into()));
     let (file, content) = writer.finish(names::data_file(&run, 0));
     repository.write(&file.name, content).await.unwrap();
     let mut parts =
@@ -175,7 +176,7 @@ async fn a_manifest_with_a_valid_checksum_is_still_validated() {
         repository.write(&names::manifest(1), manifest.encode().into()).await.unwrap();
         repository.manifest(1).await.unwrap_err().to_string()
     };
-    assert!(error(&|it| it.format = 5).await.contains("format 5, which is newer"));
+    assert!(error(&|it| it.format = 6).await.contains("format 6, which is newer"));
     assert!(error(&|it| it.format = 4).await.contains("not those of format 4"));
     assert!(error(&|it| it.number = 2).await.contains("manifest of backup 2"));
     assert!(error(&|it| it.parts.truncate(3)).await.contains("do not cover"));

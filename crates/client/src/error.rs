@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_proto::kvrpcpb;
 use cribwork_types::limits::{ANSWER_TOO_LARGE, RECORD_GONE, REFUSED};
+use cribwork_types::tuple_text::Readable;
 use cribwork_types::{CodedError, Timestamp};
 
 use crate::ChannelError;
@@ -66,7 +67,7 @@ pub enum ClientError {
     #[error("{0}")]
     Conflict(Box<Conflict>),
     /// An inserted key already exists.
-    #[error("key {} already exists", .key.escape_ascii())]
+    #[error("key {} already exists", Readable(.key))]
     AlreadyExists {
         /// The key.
         key: Bytes,
@@ -74,7 +75,7 @@ pub enum ClientError {
     /// The key is locked by another live transaction, and the call stopped waiting for it.
     #[error(
         "key {} is locked by transaction {holder}, which began {} ms ago and has the primary key {}",
-        .key.escape_ascii(), .age.as_millis(), .primary.escape_ascii()
+        Readable(.key), .age.as_millis(), Readable(.primary)
     )]
     Locked {
         /// The key.
@@ -150,7 +151,7 @@ pub struct Wait {
 
 fn describe_waits(waits: &[Wait]) -> String {
     let wait = |Wait { waiter, holder, key }: &Wait| {
-        format!("transaction {waiter} waits for {holder} on key {}", key.escape_ascii())
+        format!("transaction {waiter} waits for {holder} on key {}", Readable(key))
     };
     waits.iter().map(wait).collect::<Vec<_>>().join(", ")
 }
@@ -174,7 +175,9 @@ pub struct Conflict {
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, loser, winner) = (self.key.escape_ascii(), self.start_ts, self.winner_start_ts);
+        let key = Readable(&self.key);
+        let loser = self.start_ts;
+        let winner = self.winner_start_ts;
         match self.read_only {
             true => write!(f, "key {key} has changed since transaction {loser} read it: ")?,
             false => write!(f, "write conflict on key {key}: transaction {loser} lost: ")?,
@@ -354,5 +357,17 @@ impl CodedError for ClientError {
                 "check that the client and server versions are compatible"
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_shows_a_tuple_key_in_its_notation() {
+        let key = crate::tuple::pack(&("user", -48, 1.5_f64, (true, "a\0"))).into();
+        let expected = r#"key ("user", -48, 1.5, (True, "a\x00")) already exists"#;
+        assert_eq!(ClientError::AlreadyExists { key }.to_string(), expected);
     }
 }

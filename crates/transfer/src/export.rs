@@ -80,6 +80,7 @@ impl Export {
                     key,
                     value,
                     ttl,
+                    deadline_ms: 0,
                     family,
                     deleted: false,
                 });
@@ -110,7 +111,12 @@ impl Export {
         };
         let mut walk = client.snapshot(at).scan_pages(span);
         while let Some(page) = walk.next().await? {
-            let rows = page.into_iter().map(|(key, value)| Row { key, value, ..Row::default() });
+            let rows = page.into_iter().map(|(key, value)| Row {
+                deadline_ms: walk.deadline_ms(&key),
+                key,
+                value,
+                ..Row::default()
+            });
             if !self.send(rows.collect(), observer).await {
                 break;
             }

@@ -40,11 +40,14 @@ use crate::Api;
 use crate::input::Source;
 use crate::{Family, FileFormat, ImportOptions};
 use cribwork_types::text::excerpt;
+use cribwork_types::tuple_text;
 
 /// The most fields or cells in a row, which is the width of an Excel sheet.
 const FIELDS_MAX: usize = 16_384;
 /// How much text is searched for the first character, which tells JSON from a table.
 const DETECTION_BYTES: usize = 4096;
+/// A message shows only the start of a longer tuple's bytes.
+const SHOWN_TUPLE_BYTES_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Row {
@@ -52,6 +55,8 @@ pub(super) struct Row {
     pub(super) value: Bytes,
     /// Zero if the key does not expire.
     pub(super) ttl: Duration,
+    /// When a transactional key expires, in Unix milliseconds; 0 if it does not.
+    pub(super) deadline_ms: u64,
     pub(super) family: Option<Family>,
     /// The row is a deletion from `feed follow`.
     pub(super) deleted: bool,
@@ -75,6 +80,9 @@ pub(super) type Warnings = BTreeSet<String>;
 
 /// The start of a key, for a message.
 fn shown(key: &[u8]) -> String {
+    if let Some(tuple) = tuple_text::format(key).filter(|it| it.len() <= SHOWN_TUPLE_BYTES_MAX) {
+        return tuple;
+    }
     match std::str::from_utf8(key) {
         Ok(text) => excerpt(text),
         Err(_) => excerpt(&format!("0x{}", hex::encode(key))),

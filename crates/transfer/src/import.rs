@@ -132,7 +132,10 @@ fn read_batch(reader: &mut Reader, api: Api) -> Batch {
                     key: row.key,
                     value: (!row.deleted).then_some(row.value),
                     family: family.name(),
-                    expiry: Expiry::After(row.ttl),
+                    expiry: match row.deadline_ms {
+                        0 => Expiry::After(row.ttl),
+                        ms => Expiry::Deadline(ms),
+                    },
                 });
             }
             Ok(None) => batch.end = Some(Ok(())),
@@ -154,13 +157,17 @@ fn with_family(row: Row, api: Api) -> Result<(Family, Row), Problem> {
             "the row is a deletion from a feed",
             "replay a feed with `txn import`",
         )),
+        Api::Raw(_) if row.deadline_ms != 0 => Err(Problem::new(
+            "the row has a deadline_ms, which only `txn import` supports",
+            "use `txn import`, or replace that field with a ttl",
+        )),
         Api::Raw(default) => Ok((row.family.or(default).unwrap_or_default(), row)),
         Api::Txn if row.ttl.is_zero() && row.family.unwrap_or_default() == Family::Default => {
             Ok((Family::Default, row))
         }
         Api::Txn => Err(Problem::new(
             "the row has a ttl or cf, which only `kv import` supports",
-            "use `kv import`, or remove those fields",
+            "use `kv import`, or remove those fields; a transactional key expires by deadline_ms",
         )),
     }
 }

@@ -110,6 +110,9 @@ pub struct ExportOptions {
     /// CSV and TSV: add the byte order mark that Excel needs, and an apostrophe before text such as 007 or 1/2
     #[arg(long)]
     pub spreadsheet: bool,
+    /// CSV and TSV of `txn`: add the column deadline_ms, without which a value that expires is an error
+    #[arg(long)]
+    pub deadlines: bool,
 }
 
 #[derive(Clone, Debug, Default, Args)]

@@ -93,7 +93,12 @@ impl fmt::Display for Position {
         match &self.within {
             None => self.ts.fmt(f),
             Some((start_ts, key)) => {
-                write!(f, "{} (transaction {start_ts}, key {})", self.ts, key.escape_ascii())
+                write!(
+                    f,
+                    "{} (transaction {start_ts}, key {})",
+                    self.ts,
+                    crate::tuple_text::Readable(key)
+                )
             }
         }
     }

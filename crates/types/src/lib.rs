@@ -44,6 +44,8 @@ pub mod text;
 mod timestamp;
 #[doc(hidden)]
 pub mod timing;
+#[doc(hidden)]
+pub mod tuple_text;
 
 pub use descriptor::{RangeDescriptor, ReplicaDescriptor, ReplicaRole};
 pub use epoch::RangeEpoch;

@@ -10,6 +10,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::tuple_text::Readable;
+
 static ENABLED: AtomicBool = AtomicBool::new(false);
 /// Seeded by the operating system, because a `Runtime`'s randomness may be predictable.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -37,7 +39,8 @@ pub fn is_enabled() -> bool {
     ENABLED.load(Ordering::Relaxed) || IS_FORCED.get()
 }
 
-/// Displays a key in a diagnostic: as escaped ASCII, or under redaction as `<HASH:LENGTH>`. An empty key stays empty.
+/// Displays a key in a diagnostic: as a tuple or as escaped ASCII, or under redaction as `<HASH:LENGTH>`. An empty key
+/// stays empty.
 ///
 /// Do not use it for output that a program reads back.
 #[derive(Clone, Copy)]
@@ -61,7 +64,7 @@ fn write_key(out: &mut impl fmt::Write, key: &[u8], hasher: Option<&RandomState>
         Some(hasher) if !key.is_empty() => {
             write!(out, "<{:016x}:{}>", hasher.hash_one(key), key.len())
         }
-        _ => write!(out, "{}", key.escape_ascii()),
+        _ => write!(out, "{}", Readable(key)),
     }
 }
 
@@ -97,5 +100,12 @@ mod tests {
         assert_ne!(shown, redacted(b"secres"));
         assert_ne!(shown, text(b"secret", Some(&RandomState::new())));
         assert_eq!(redacted(b""), "");
+    }
+
+    #[test]
+    fn a_tuple_is_readable_unless_it_is_redacted() {
+        let shown = || Shown(b"\x02user\x00\x150").to_string();
+        assert_eq!(shown(), r#"("user", 48)"#);
+        assert!(forced(shown).ends_with(":8>") && !forced(shown).contains("user"));
     }
 }

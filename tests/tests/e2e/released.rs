@@ -201,6 +201,7 @@ fn check_hold(node: &Node, held: u64) {
         ..SAFEGUARDS_LEVEL => assert_eq!(format(), "cribwork store, format 1\n"),
         _ => assert_eq!(format(), format!("cribwork store, format 1 at feature level {held}\n")),
     }
+    backups::check_deadlines_refused(node);
     command(node, &["config", "set", "hold_features", "off"]).ok();
     let raised = format!("cribwork store, format 1 at feature level {}\n", FeatureLevel::OWN);
     wait_until("the directory states the new level", LIMIT, || match format() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cribwork_types::tuple_text::Quoted;
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::{Cluster, Scan};
@@ -28,7 +29,7 @@ impl Expected {
     }
 
     pub(crate) fn of_rows(rows: &[Row]) -> Self {
-        let expiring = rows.iter().filter(|row| row.expires_s.is_some());
+        let expiring = rows.iter().filter(|row| row.expires());
         let expiring = expiring.map(|row| (row.key.clone(), row.clone())).collect();
         Self { digest: Totals::of(rows).digest, expiring }
     }
@@ -42,27 +43,32 @@ struct Comparison {
 
 impl Comparison {
     fn add(&mut self, row: &Row) -> Result<(), String> {
-        let Some(expires_s) = row.expires_s else {
+        if !row.expires() {
             self.found.add(&row.key, &row.value);
             return Ok(());
+        }
+        let expires_alike = |it: &Row| match (it.expires_s, row.expires_s) {
+            (Some(one), Some(other)) => one.abs_diff(other) <= EXPIRY_SLACK_S,
+            _ => it.deadline_ms == row.deadline_ms,
         };
-        let is_near = |at: u64| at.abs_diff(expires_s) <= EXPIRY_SLACK_S;
         match self.expected.expiring.remove(&row.key) {
-            Some(it) if it.value == row.value && it.expires_s.is_some_and(is_near) => Ok(()),
-            _ => {
-                Err(format!("the key \"{}\" has a different value or TTL", row.key.escape_ascii()))
-            }
+            Some(it) if it.value == row.value && expires_alike(&it) => Ok(()),
+            _ => Err(format!("the key {} has a different value or TTL", Quoted(&row.key))),
         }
     }
 
-    fn finish(self, now_s: u64) -> Result<(), String> {
+    /// Transactional keys were read at `ts`, and raw keys until `now_s`.
+    fn finish(self, ts: Timestamp, now_s: u64) -> Result<(), String> {
         let Self { expected, found } = self;
         if found != expected.digest {
             return Err(format!("the cluster has {found}, and the backup {}", expected.digest));
         }
-        let is_alive = |row: &&Row| row.expires_s > Some(now_s + EXPIRY_SLACK_S);
+        let is_alive = |row: &&Row| match row.expires_s {
+            Some(at) => at > now_s + EXPIRY_SLACK_S,
+            None => !row.is_expired_at(ts),
+        };
         match expected.expiring.values().find(is_alive) {
-            Some(row) => Err(format!("the key \"{}\" is missing", row.key.escape_ascii())),
+            Some(row) => Err(format!("the key {} is missing", Quoted(&row.key))),
             None => Ok(()),
         }
     }
@@ -84,7 +90,7 @@ impl Cluster {
             rows.iter().try_for_each(|row| comparison.add(row)).map_err(mismatch)?;
         }
         let now_s = if comparison.expected.expiring.is_empty() { 0 } else { self.now_s().await? };
-        comparison.finish(now_s).map_err(mismatch)
+        comparison.finish(ts, now_s).map_err(mismatch)
     }
 }
 
@@ -93,7 +99,7 @@ mod tests {
     use super::*;
 
     fn row(key: &'static str, value: &'static str, expires_s: Option<u64>) -> Row {
-        Row { key: key.into(), value: value.into(), expires_s }
+        Row { expires_s, ..Row::new(key.into(), value.into()) }
     }
 
     #[test]
@@ -102,7 +108,8 @@ mod tests {
         let matches = |found: &[&Row], now_s| {
             let expected = Expected::of_rows(&[lasting.clone(), expiring.clone()]);
             let mut comparison = Comparison { expected, found: Digest::default() };
-            found.iter().all(|row| comparison.add(row).is_ok()) && comparison.finish(now_s).is_ok()
+            found.iter().all(|row| comparison.add(row).is_ok())
+                && comparison.finish(Timestamp::ZERO, now_s).is_ok()
         };
         assert!(matches(&[&lasting, &expiring], 0) && matches(&[&lasting], 1000));
         assert!(!matches(&[&lasting], 900) && !matches(&[&expiring], 1000));
@@ -113,6 +120,21 @@ mod tests {
             row("c", "2", Some(1000)),
         ] {
             assert!(!matches(&[&lasting, &wrong], 1000), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_deadline_is_compared_exactly() {
+        let until = |deadline_ms| Row { deadline_ms, ..row("a", "1", None) };
+        let matches = |found: &[Row], ts| {
+            let expected = Expected::of_rows(&[until(Some(1000))]);
+            let mut comparison = Comparison { expected, found: Digest::default() };
+            found.iter().all(|row| comparison.add(row).is_ok()) && comparison.finish(ts, 0).is_ok()
+        };
+        let before = Timestamp::new(999, 7);
+        assert!(matches(&[until(Some(1000))], before) && matches(&[], Timestamp::new(1000, 0)));
+        for wrong in [&[][..], &[until(None)], &[until(Some(1001))]] {
+            assert!(!matches(wrong, before), "{wrong:?}");
         }
     }
 }

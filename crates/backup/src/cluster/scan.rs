@@ -1,7 +1,7 @@
 //! Reads a span of one keyspace, page by page.
 
 use cribwork_client::bulk::Retry;
-use cribwork_client::{ClientError, PagedScan, RawPagedScan};
+use cribwork_client::{ClientError, KvPair, PagedScan, RawPagedScan};
 use cribwork_types::{KeyRange, Timestamp};
 
 use super::{Cluster, RESTORE_KEY};
@@ -88,7 +88,11 @@ impl<'c> Scan<'c> {
             None => Ok(None),
             Some(Pages::Txn(pages)) => Ok(pages.next().await?.map(|pairs| {
                 let pairs = pairs.into_iter().filter(|(key, _)| key != RESTORE_KEY);
-                pairs.map(|(key, value)| Row { key, value, expires_s: None }).collect()
+                let row = |(key, value): KvPair| {
+                    let deadline_ms = Some(pages.deadline_ms(&key)).filter(|ms| *ms != 0);
+                    Row { deadline_ms, ..Row::new(key, value) }
+                };
+                pairs.map(row).collect()
             })),
             Some(Pages::Raw(pages)) => {
                 // The time comes first: if it failed after the page was read, a retry would skip that page.
@@ -99,7 +103,7 @@ impl<'c> Scan<'c> {
                 let now_ms = asked.physical_ms() + (runtime.now() - started).as_millis() as u64;
                 let rows = rows.into_iter().map(|(key, value, ttl)| {
                     let expires_s = (now_ms / 1000).saturating_add(ttl.as_secs());
-                    Row { key, value, expires_s: (!ttl.is_zero()).then_some(expires_s) }
+                    Row { expires_s: (!ttl.is_zero()).then_some(expires_s), ..Row::new(key, value) }
                 });
                 Ok(Some(rows.collect()))
             }

@@ -5,9 +5,9 @@ use cribwork_types::{Timestamp, mutant};
 use super::run::Run;
 use crate::cluster::RESTORE_KEY;
 use crate::error::BackupError;
-use crate::format::DataFile;
 use crate::format::changes::{self, Version};
 use crate::format::rows::{FILE_BYTES, FILE_ROWS_MAX};
+use crate::format::{DEADLINE_FORMAT, DataFile, INCREMENT_FORMAT};
 
 /// Takes versions in any order, also repeated ones. It holds one file of them in memory.
 pub(super) struct ChangeWriter {
@@ -17,6 +17,8 @@ pub(super) struct ChangeWriter {
     pending: Vec<Version>,
     pending_bytes: u64,
     files: Vec<DataFile>,
+    /// True if a version in `files` has a deadline.
+    has_deadlines: bool,
     /// The highest commit timestamp in `files`, or `from`.
     stored_ts: Timestamp,
 }
@@ -25,7 +27,15 @@ impl ChangeWriter {
     pub(super) fn new(from: Timestamp, file_bytes: usize) -> Self {
         let (file_bytes, pending, files) =
             (file_bytes.min(FILE_BYTES) as u64, Vec::new(), Vec::new());
-        Self { from, file_bytes, pending, pending_bytes: 0, files, stored_ts: from }
+        Self {
+            from,
+            file_bytes,
+            pending,
+            pending_bytes: 0,
+            files,
+            has_deadlines: false,
+            stored_ts: from,
+        }
     }
 
     pub(super) fn has_changes(&self) -> bool {
@@ -50,21 +60,27 @@ impl ChangeWriter {
         Ok(())
     }
 
-    /// Ends the increment at `to`, and returns its files. Later versions stay for the next increment.
+    /// Ends the increment at `to`, and returns its format and its files. Later versions stay for the next increment.
     pub(super) async fn end(
         &mut self,
         run: &Run<'_>,
         to: Timestamp,
-    ) -> Result<Vec<DataFile>, BackupError> {
+    ) -> Result<(u32, Vec<DataFile>), BackupError> {
         let later: Vec<Version> = self.pending.extract_if(.., |it| it.commit_ts > to).collect();
         self.store(run).await?;
         self.pending_bytes = later.iter().map(Version::bytes).sum();
         (self.pending, self.from, self.stored_ts) = (later, to, to);
-        Ok(std::mem::take(&mut self.files))
+        let format = if std::mem::take(&mut self.has_deadlines) {
+            DEADLINE_FORMAT
+        } else {
+            INCREMENT_FORMAT
+        };
+        Ok((format, std::mem::take(&mut self.files)))
     }
 
     async fn store(&mut self, run: &Run<'_>) -> Result<(), BackupError> {
         let Some(newest) = self.pending.iter().map(|it| it.commit_ts).max() else { return Ok(()) };
+        self.has_deadlines |= self.pending.iter().any(|it| it.deadline_ms.is_some());
         let file = changes::encode(run.next_file(), std::mem::take(&mut self.pending));
         self.files.push(run.repository.store(file).await?);
         (self.stored_ts, self.pending_bytes) = (self.stored_ts.max(newest), 0);
@@ -92,8 +108,10 @@ mod tests {
             key: key.into(),
             commit_ts: Timestamp(ts),
             value: None,
+            deadline_ms: None,
         };
-        let rows = |files: Vec<DataFile>| files.iter().map(|it| it.rows).collect::<Vec<_>>();
+        let rows =
+            |(_, files): (u32, Vec<DataFile>)| files.iter().map(|it| it.rows).collect::<Vec<_>>();
         for ignored in [version(b"a", 10), version(RESTORE_KEY, 11)] {
             writer.add(&run, ignored).await.unwrap();
         }

@@ -75,8 +75,10 @@ impl Job<'_> {
 
 impl Cluster {
     /// The present point in the cluster's history; `None` if that has no id.
-    pub(super) async fn history_now(&self) -> Result<Option<HistoryMark>, ClientError> {
-        self.ask_history(HistoryMark { id: 0, timestamp: 0 }).await
+    pub(crate) async fn history_now(&self) -> Result<Option<HistoryMark>, ClientError> {
+        // A cluster that has been recovered refuses every timestamp from before that.
+        let timestamp = self.timestamp().await?.get();
+        self.ask_history(HistoryMark { id: 0, timestamp }).await
     }
 
     /// As [`Self::history_now`], but fails unless that history includes `earlier`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cribwork_client::bulk::Retry;
 use cribwork_client::feed::{Feed, FeedEvent, FeedOptions, Position};
-use cribwork_types::{RuntimeExt, Timestamp};
+use cribwork_types::{RuntimeExt, Timestamp, mutant};
 
 use super::changes::ChangeWriter;
 use super::copy::copy;
@@ -18,7 +18,7 @@ use super::run::Run;
 use crate::chain::Link;
 use crate::error::BackupError;
 use crate::format::changes::Version;
-use crate::format::{DataFile, INCREMENT_FORMAT, Increment, KeyKind, Manifest};
+use crate::format::{DataFile, Increment, KeyKind, Manifest};
 use crate::progress::Stage;
 
 /// How often an increment is read again because another writer, such as `follow`, has extended the chain first.
@@ -65,7 +65,14 @@ impl<'j> Capture<'j> {
         let to = loop {
             match self.event().await? {
                 FeedEvent::Change(it) => {
-                    let version = Version { key: it.key, commit_ts: it.commit_ts, value: it.value };
+                    let deadline_ms =
+                        self.feed.deadline_ms().filter(|_| !mutant!("increment-drops-deadline"));
+                    let version = Version {
+                        key: it.key,
+                        commit_ts: it.commit_ts,
+                        value: it.value,
+                        deadline_ms,
+                    };
                     let bytes = version.bytes();
                     self.writer.add(run, version).await?;
                     self.job.repository.progress.advance(bytes);
@@ -81,14 +88,15 @@ impl<'j> Capture<'j> {
                 }
             }
         };
+        let (format, files) = self.writer.end(run, to).await?;
         let increment = Some(Increment {
             from: base.ts.get(),
             full: base.full,
             previous_sha256: base.sha256.clone(),
             has_raw: false,
-            files: self.writer.end(run, to).await?,
+            files,
         });
-        Ok(Manifest { format: INCREMENT_FORMAT, increment, ..self.job.manifest(tip, run, to)? })
+        Ok(Manifest { format, increment, ..self.job.manifest(tip, run, to)? })
     }
 
     /// True if some namespace, a setting or the security policy is found to have changed since `base`.

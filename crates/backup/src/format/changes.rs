@@ -14,6 +14,8 @@ use super::{DataFile, spans};
 const MAGIC: &[u8] = b"cribchanges\x01";
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
+/// Only in format 5. The deadline follows the value.
+const PUT_WITH_DEADLINE: u8 = 3;
 
 /// A committed put or deletion of a transactional key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub(crate) struct Version {
     pub(crate) commit_ts: Timestamp,
     /// `None` for a deletion.
     pub(crate) value: Option<Bytes>,
+    /// When the value expires, in Unix milliseconds.
+    pub(crate) deadline_ms: Option<u64>,
 }
 
 impl Version {
@@ -91,12 +95,17 @@ pub(crate) fn serialize(versions: &[Version]) -> Vec<u8> {
     let bytes = versions.iter().map(|it| it.bytes() as usize + rows::ROW_OVERHEAD_MAX);
     let mut plain = Vec::with_capacity(MAGIC.len() + bytes.sum::<usize>());
     plain.put_slice(MAGIC);
-    for Version { key, commit_ts, value } in versions {
-        plain.put_u8(if value.is_some() { PUT } else { DELETE });
+    for Version { key, commit_ts, value, deadline_ms } in versions {
+        plain.put_u8(match (value, deadline_ms) {
+            (None, _) => DELETE,
+            (Some(_), None) => PUT,
+            (Some(_), Some(_)) => PUT_WITH_DEADLINE,
+        });
         plain.put_u64(commit_ts.get());
         put_bytes(&mut plain, key);
         if let Some(value) = value {
             put_bytes(&mut plain, value);
+            deadline_ms.iter().for_each(|at| plain.put_u64(*at));
         }
     }
     plain
@@ -113,9 +122,10 @@ pub(crate) fn parse(plain: Bytes) -> Result<Vec<Version>, CodecError> {
     let mut versions: Vec<Version> = Vec::new();
     while reader.remaining() > 0 {
         let (kind, commit_ts, key) = (reader.u8()?, Timestamp(reader.u64()?), reader.bytes()?);
-        let value = match kind {
-            PUT => Some(reader.bytes()?),
-            DELETE => None,
+        let (value, deadline_ms) = match kind {
+            PUT => (Some(reader.bytes()?), None),
+            PUT_WITH_DEADLINE => (Some(reader.bytes()?), Some(reader.u64()?)),
+            DELETE => (None, None),
             _ => return Err(reader.malformed("unknown kind of row")),
         };
         if key.len() > KEY_BYTES_MAX
@@ -123,7 +133,7 @@ pub(crate) fn parse(plain: Bytes) -> Result<Vec<Version>, CodecError> {
         {
             return Err(reader.malformed("a key or value is too long"));
         }
-        let version = Version { key, commit_ts, value };
+        let version = Version { key, commit_ts, value, deadline_ms };
         if versions.last().is_some_and(|last| last.order(&version).is_ge()) {
             return Err(reader.malformed("versions are out of order"));
         }
@@ -140,12 +150,21 @@ mod tests {
     use super::*;
 
     fn version(key: &'static str, ts: u64, value: Option<&'static str>) -> Version {
-        Version { key: key.into(), commit_ts: Timestamp(ts), value: value.map(Bytes::from) }
+        Version {
+            key: key.into(),
+            commit_ts: Timestamp(ts),
+            value: value.map(Bytes::from),
+            deadline_ms: None,
+        }
     }
 
     #[test]
     fn versions_are_sorted_and_checked_against_their_bounds() {
-        let sorted = [version("a", 9, None), version("a", 6, Some("")), version("b", 7, Some("1"))];
+        let sorted = [
+            version("a", 9, None),
+            version("a", 6, Some("")),
+            Version { deadline_ms: Some(8), ..version("b", 7, Some("1")) },
+        ];
         let (file, content) =
             encode(String::new(), [2, 1, 0, 1].map(|index| sorted[index].clone()).into());
         let decoded = |file: &DataFile, end: &'static str, from, to| {

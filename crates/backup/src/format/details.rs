@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::index::{IndexFile, Protection};
 use super::manifest::sealed;
 use super::{
-    DecryptError, FORMAT, Keys, MANIFEST_BYTES_MAX, Manifest, ManifestError, NamespaceUsers, names,
-    sha256,
+    DEADLINE_FORMAT, DETAILS_FORMAT, DecryptError, Keys, MANIFEST_BYTES_MAX, Manifest,
+    ManifestError, NamespaceUsers, Part, names, sha256,
 };
 
 /// What a manifest says besides the fields of [`Manifest`], which is released and cannot gain any.
@@ -198,15 +198,18 @@ impl Details {
         }
     }
 
-    /// Notes the encryption by `keys`, if they have recipients, and gives `manifest` the format that the details need.
+    /// Notes the encryption by `keys`, if they have recipients, and gives `manifest` the format that the details and
+    /// its parts need.
     pub(crate) fn complete(&mut self, manifest: &mut Manifest, keys: &Keys) {
         self.encryption = keys.encrypts().then(|| Encryption {
             all_keys: manifest.spans == [KeyRange::all()],
             recipients_tag: keys.tag(&manifest.run, &[]),
             spans_tag: keys.tag(&manifest.run, &manifest.spans),
         });
-        if self.needs_format_4() {
-            manifest.format = FORMAT;
+        if manifest.parts.iter().any(Part::has_deadlines) {
+            manifest.format = DEADLINE_FORMAT;
+        } else if self.needs_format_4() {
+            manifest.format = manifest.format.max(DETAILS_FORMAT);
         }
     }
 
@@ -225,7 +228,8 @@ impl Details {
         has_sound_security
             && self.keyspaces.iter().all(is_sound)
             && self.etcd_users.iter().all(|it| it.is_valid(manifest))
-            && (manifest.format == FORMAT) == (is_divided || self.needs_format_4())
+            && (manifest.format == DEADLINE_FORMAT
+                || (manifest.format == DETAILS_FORMAT) == (is_divided || self.needs_format_4()))
     }
 }
 

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::changes::Bounds;
 use super::rows::{FILE_BYTES_MAX, FILE_ROWS_MAX};
 use super::{
-    Digest, FORMAT, FULL_FORMAT, INCREMENT_FORMAT, NAMESPACE_FORMAT, NamespaceBackup, names,
-    sha256, spans,
+    DEADLINE_FORMAT, DETAILS_FORMAT, Digest, FORMAT, FULL_FORMAT, INCREMENT_FORMAT,
+    NAMESPACE_FORMAT, NamespaceBackup, names, sha256, spans,
 };
 
 /// The limit of a manifest in one file. A larger one is divided into a root and index files.
@@ -128,6 +128,12 @@ pub struct Part {
 }
 
 impl Part {
+    /// True if some of its transactional values expire. The digest leaves those out.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        self.keyspace == KeyKind::Txn
+            && self.file.as_ref().is_some_and(|it| it.digest.rows < it.rows)
+    }
+
     /// What anybody may know of a part of an encrypted backup; `None` if it has no file.
     pub(super) fn redacted(&self) -> Option<Self> {
         let mut file = self.file.clone()?;
@@ -219,7 +225,9 @@ impl Manifest {
     /// Sets the namespaces, and the format that they need.
     pub(crate) fn set_namespaces(&mut self, namespaces: Vec<NamespaceBackup>) {
         self.namespaces = namespaces;
-        self.format = self.lowest_format();
+        if self.format != DEADLINE_FORMAT {
+            self.format = self.lowest_format();
+        }
     }
 
     /// The lowest format that has all its fields. Older builds refuse it, instead of ignoring some of them.
@@ -242,7 +250,7 @@ impl Manifest {
         Bounds { spans: self.spans.clone(), from: Timestamp(from), to: self.ts() }
     }
 
-    /// The digest of the transactional keys of a full backup. That of an increment is empty.
+    /// The digest of the transactional keys of a full backup that never expire. That of an increment is empty.
     pub fn txn_digest(&self) -> Digest {
         let parts = self.parts.iter().filter(|part| part.keyspace == KeyKind::Txn);
         parts.filter_map(|part| Some(part.file.as_ref()?.digest)).sum()
@@ -297,7 +305,7 @@ impl Manifest {
         if self.format == 0 || !names::is_run(&self.run) {
             return Err("its format or run is invalid".to_owned());
         }
-        if (self.is_locked() && self.format != FORMAT)
+        if (self.is_locked() && self.format < DETAILS_FORMAT)
             || spans::normalize(&self.spans) != self.spans
         {
             return Err("its spans are empty, unordered or overlapping".to_owned());
@@ -306,7 +314,7 @@ impl Manifest {
         if self.cursor.as_ref().is_some_and(|name| !names::is_chain_cursor(name)) {
             return Err("its cursor is not one of a backup".to_owned());
         }
-        if self.format != self.lowest_format() && self.format != FORMAT {
+        if self.format != self.lowest_format() && self.format < DETAILS_FORMAT {
             return Err(format!("its fields are not those of format {}", self.format));
         }
         if let Some(increment) = &self.increment
@@ -327,7 +335,8 @@ impl Manifest {
         }
         for part in &self.parts {
             let Some(file) = &part.file else { continue };
-            self.validate_file(file, part.keyspace == KeyKind::Txn)?;
+            let is_lasting = part.keyspace == KeyKind::Txn && self.format < DEADLINE_FORMAT;
+            self.validate_file(file, is_lasting)?;
         }
         self.change_files().iter().try_for_each(|file| self.validate_file(file, false))?;
         self.validate_namespaces()

@@ -33,13 +33,17 @@ pub(crate) use self::manifest::{
     MANIFEST_BYTES_MAX, MANIFEST_FILE_BYTES_MAX, ManifestError, encoded_bytes,
 };
 pub use self::namespace::{LeaseTable, NamespaceBackup};
-pub use self::rows::Row;
+pub(crate) use self::rows::Row;
 pub use self::spans::describe as describe_spans;
 pub(crate) use self::users::NamespaceUsers;
 
-/// The newest format that this build reads. It is that of backups that are encrypted, have security records, leave
-/// something out, or have a divided manifest.
-pub const FORMAT: u32 = 4;
+/// The newest format that this build reads.
+pub const FORMAT: u32 = DEADLINE_FORMAT;
+/// The format of backups in which a transactional value has a deadline. They may have all fields of other formats.
+pub(crate) const DEADLINE_FORMAT: u32 = 5;
+/// The format of other backups that are encrypted, have security records, leave something out, or have a divided
+/// manifest.
+pub(crate) const DETAILS_FORMAT: u32 = 4;
 /// The format of other backups with etcd namespaces.
 pub(crate) const NAMESPACE_FORMAT: u32 = 3;
 /// The format of other increments.

@@ -46,7 +46,7 @@ pub(crate) fn add_to_digest(digest: &mut Digest, pair: &Pair) {
 }
 
 pub(crate) fn pair_row(pair: &Pair) -> Row {
-    Row { key: pair.key.clone(), value: encode_pair(pair), expires_s: None }
+    Row::new(pair.key.clone(), encode_pair(pair))
 }
 
 pub(crate) fn parse_pair(row: Row) -> Result<Pair, CodecError> {
@@ -55,7 +55,7 @@ pub(crate) fn parse_pair(row: Row) -> Result<Pair, CodecError> {
 
 /// A row whose key is its position, which keeps the rows in the order in which they were read.
 fn numbered(index: u64, value: Vec<u8>) -> Row {
-    Row { key: Bytes::copy_from_slice(&index.to_be_bytes()), value: value.into(), expires_s: None }
+    Row::new(Bytes::copy_from_slice(&index.to_be_bytes()), value.into())
 }
 
 /// A put or a deletion in a namespace.

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use bytes::Bytes;
 use cribwork_types::codec::Reader;
 use cribwork_types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use cribwork_types::{CodecError, KeyRange};
+use cribwork_types::{CodecError, KeyRange, Timestamp};
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 use super::{DataFile, Digest, sha256};
@@ -24,22 +24,41 @@ pub(super) const ROW_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX;
 const MAGIC: &[u8] = b"cribrows\x01";
 const PLAIN: u8 = 1;
 const EXPIRING: u8 = 2;
-/// The most bytes that a row takes besides its key and value.
-pub(super) const ROW_OVERHEAD_MAX: usize = 1 + 8 + 4 + 4;
+/// Only in format 5.
+const WITH_DEADLINE: u8 = 3;
+/// The most bytes that a row or a version takes besides its key and value.
+pub(super) const ROW_OVERHEAD_MAX: usize = 1 + 8 + 8 + 4 + 4;
 pub(super) const IN_MEMORY: &str = "writing to memory cannot fail";
 
 /// One key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub(crate) struct Row {
     /// The user key.
-    pub key: Bytes,
-    /// The value.
-    pub value: Bytes,
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
     /// When a raw key expires, in Unix seconds.
-    pub expires_s: Option<u64>,
+    pub(crate) expires_s: Option<u64>,
+    /// When a transactional key expires, in Unix milliseconds.
+    pub(crate) deadline_ms: Option<u64>,
 }
 
 impl Row {
+    /// A row that never expires.
+    pub(crate) fn new(key: Bytes, value: Bytes) -> Self {
+        Self { key, value, expires_s: None, deadline_ms: None }
+    }
+
+    pub(crate) fn expires(&self) -> bool {
+        self.expires_s.is_some() || self.deadline_ms.is_some()
+    }
+
+    /// True if it has expired by the time of `ts`.
+    pub(crate) fn is_expired_at(&self, ts: Timestamp) -> bool {
+        let now_ms = ts.physical_ms();
+        self.deadline_ms.is_some_and(|at| at <= now_ms)
+            || self.expires_s.is_some_and(|at| at <= now_ms / 1000)
+    }
+
     /// The bytes of the key and the value.
     pub(crate) fn bytes(&self) -> u64 {
         (self.key.len() + self.value.len()) as u64
@@ -79,7 +98,7 @@ impl Totals {
     fn add(&mut self, row: &Row) {
         self.rows += 1;
         self.bytes += row.bytes();
-        if row.expires_s.is_none() {
+        if !row.expires() {
             self.digest.add(&row.key, &row.value);
         }
     }
@@ -100,11 +119,15 @@ impl FileWriter {
 
     pub(crate) fn add(&mut self, row: &Row) {
         let mut write = |bytes: &[u8]| self.encoder.write_all(bytes).expect(IN_MEMORY);
-        match row.expires_s {
+        match row
+            .expires_s
+            .map(|at| (EXPIRING, at))
+            .or(row.deadline_ms.map(|at| (WITH_DEADLINE, at)))
+        {
             None => write(&[PLAIN]),
-            Some(expires_s) => {
-                write(&[EXPIRING]);
-                write(&expires_s.to_be_bytes());
+            Some((kind, at)) => {
+                write(&[kind]);
+                write(&at.to_be_bytes());
             }
         }
         for field in [&row.key, &row.value] {
@@ -177,9 +200,10 @@ pub(super) fn parse(plain: Bytes) -> Result<Vec<Row>, CodecError> {
     }
     let mut rows: Vec<Row> = Vec::new();
     while reader.remaining() > 0 {
-        let expires_s = match reader.u8()? {
-            PLAIN => None,
-            EXPIRING => Some(reader.u64()?),
+        let (expires_s, deadline_ms) = match reader.u8()? {
+            PLAIN => (None, None),
+            EXPIRING => (Some(reader.u64()?), None),
+            WITH_DEADLINE => (None, Some(reader.u64()?)),
             _ => return Err(reader.malformed("unknown kind of row")),
         };
         let (key, value) = (reader.bytes()?, reader.bytes()?);
@@ -192,7 +216,7 @@ pub(super) fn parse(plain: Bytes) -> Result<Vec<Row>, CodecError> {
         if rows.len() as u64 == FILE_ROWS_MAX {
             return Err(reader.malformed("too many rows"));
         }
-        rows.push(Row { key, value, expires_s });
+        rows.push(Row { key, value, expires_s, deadline_ms });
     }
     Ok(rows)
 }
@@ -204,7 +228,7 @@ mod tests {
     use super::*;
 
     fn row(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Row {
-        Row { key: key.into(), value: value.into(), expires_s: None }
+        Row::new(key.into(), value.into())
     }
 
     fn file(rows: &[Row]) -> (DataFile, Bytes) {

@@ -20,7 +20,7 @@ use self::sort::{Sorted, Sorter};
 use crate::chain::{Selection, Walk};
 use crate::cluster::{Cluster, Expected};
 use crate::error::BackupError;
-use crate::format::changes::{self, Bounds};
+use crate::format::changes::{self, Bounds, Version};
 use crate::format::rows::Totals;
 use crate::format::{DataFile, Digest, KeyKind, Row, spans};
 use crate::progress::Stage;
@@ -33,6 +33,8 @@ pub(crate) struct Merged<'m> {
     spans: Vec<KeyRange>,
     /// The newest change of each key since the full backup.
     changes: Sorted,
+    /// True if some change up to the selected time has a deadline.
+    has_expiring_changes: bool,
 }
 
 impl Repository {
@@ -57,7 +59,15 @@ impl Repository {
             }
             self.sort_files(batch, selection.ts, spans, &mut sorter).await?;
         }
-        Ok(Merged { repository: self, selection, spans: spans.to_vec(), changes: sorter.finish()? })
+        let has_expiring_changes = sorter.has_deadlines;
+        let changes = sorter.finish()?;
+        Ok(Merged {
+            repository: self,
+            selection,
+            spans: spans.to_vec(),
+            changes,
+            has_expiring_changes,
+        })
     }
 
     /// Reads `files` at the same time, and decodes them one by one.
@@ -107,9 +117,24 @@ impl Merged<'_> {
         pieces
     }
 
+    /// False if no transactional value of the state expires. It reads no file, and so may be true in vain.
+    pub(crate) fn may_have_deadlines(&self) -> bool {
+        self.has_expiring_changes || self.pieces().iter().any(|piece| piece.part.has_deadlines())
+    }
+
     /// The rows of a piece, in key order.
     pub(crate) async fn rows(&self, piece: &Piece<'_>) -> Result<Vec<Row>, BackupError> {
-        let mut base = self.repository.rows(piece.part).await?;
+        let mut rows = self.overlaid(piece).await?;
+        // The deletion of an expired value may come after the selected time, and the target's clock may be behind.
+        if piece.part.keyspace == KeyKind::Txn && !mutant!("restore-revives-expired") {
+            rows.retain(|row| !row.is_expired_at(self.selection.ts));
+        }
+        Ok(rows)
+    }
+
+    /// The rows of the full backup, with the changes applied.
+    async fn overlaid(&self, piece: &Piece<'_>) -> Result<Vec<Row>, BackupError> {
+        let mut base = self.repository.read_rows(piece.part).await?;
         base.retain(|row| piece.span.contains(&row.key));
         if piece.chunks.is_empty() {
             return Ok(base);
@@ -121,19 +146,21 @@ impl Merged<'_> {
             for version in versions.filter(|version| piece.span.contains(&version.key)) {
                 rows.extend(std::iter::from_fn(|| base.next_if(|row| row.key < version.key)));
                 base.next_if(|row| row.key == version.key);
-                let key = version.key;
-                rows.extend(version.value.map(|value| Row { key, value, expires_s: None }));
+                let Version { key, value, deadline_ms, .. } = version;
+                rows.extend(value.map(|value| Row { deadline_ms, ..Row::new(key, value) }));
             }
         }
         rows.extend(base);
         Ok(rows)
     }
 
-    /// The digest of a piece; `None` if it has raw keys that the manifest's digest does not describe.
+    /// The digest of a piece; `None` if it has rows that expire, or raw keys that the manifest's digest does not describe.
     pub(crate) async fn digest(&self, piece: &Piece<'_>) -> Result<Option<Digest>, BackupError> {
         match piece.listed_digest() {
             None if piece.part.keyspace == KeyKind::Txn => {
-                Ok(Some(Totals::of(&self.rows(piece).await?).digest))
+                let Totals { rows, digest, .. } = Totals::of(&self.rows(piece).await?);
+                Ok((digest.rows == rows || mutant!("resumed-restore-skips-expiring"))
+                    .then_some(digest))
             }
             listed => Ok(listed),
         }

@@ -49,7 +49,12 @@ impl Repository {
                 // The position orders the changes, because one revision may change a key twice.
                 count += 1;
                 let value = event.pair.as_ref().map(pairs::encode_pair);
-                sorter.add(&Version { key: event.key, commit_ts: Timestamp(count), value })
+                sorter.add(&Version {
+                    key: event.key,
+                    commit_ts: Timestamp(count),
+                    value,
+                    deadline_ms: None,
+                })
             });
             merged.await?;
             if revision < increment.revision {

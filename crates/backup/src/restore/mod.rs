@@ -4,12 +4,14 @@
 //! - `claim`: claims the target, and fences earlier processes.
 //! - `records`: the security policy and the settings.
 //! - `keyspaces`: the keyspaces of API V2.
+//! - `level`: whether the target can store deadlines.
 //! - `presplit`: splits and scatters the target.
 //! - `write`: writes rows in batches.
 //! - `namespaces`: restores etcd namespaces.
 
 mod claim;
 mod keyspaces;
+mod level;
 pub(crate) mod namespaces;
 mod plan;
 mod presplit;
@@ -54,7 +56,7 @@ pub struct RestoreOptions {
 pub struct Restored {
     /// True if this call continued an interrupted restore.
     pub resumed: bool,
-    /// The digest of the transactional keys, which the target was found to match.
+    /// The digest of the transactional keys that never expire, which the target was found to match.
     pub txn_digest: Digest,
     /// The raw keys that were restored.
     pub raw_rows: u64,
@@ -72,6 +74,8 @@ pub struct Restored {
 pub struct Contents {
     /// The number of transactional keys.
     pub txn_rows: u64,
+    /// Those that a restore has left out, because they have expired since the selected time. A check counts none.
+    pub expired_txn_rows: u64,
     /// The number of raw keys, including those that have expired.
     pub raw_rows: u64,
     /// The selected spans in which the backup has no key.
@@ -184,7 +188,7 @@ impl Repository {
                 .map_ok(move |rows| (piece, rows))
         };
         let counts = at_a_time(layout.files(), &order, |piece| write(*piece)).await?;
-        let contents = prepared.contents(&counts);
+        let mut contents = prepared.contents(&counts);
         self.progress.begin(Stage::Compare, Some(total));
         let txn_digest = match self.compare_all(cluster, merged, &pieces).await {
             Ok(digest) => digest,
@@ -196,7 +200,10 @@ impl Repository {
         // A consumer that has started during the restore has seen only a part of it.
         end_feeds(&prepared, records).await?;
         claim.release().await?;
-        let (expired_rows, written_bytes) = (writer.expired_rows(), writer.written_bytes());
+        contents.expired_txn_rows = writer.expired_txn_rows();
+        contents.txn_rows -= contents.expired_txn_rows;
+        let expired_rows = writer.expired_raw_rows();
+        let written_bytes = writer.written_bytes();
         let raw_rows = contents.raw_rows - expired_rows;
         Ok((
             Restored { resumed, txn_digest, raw_rows, expired_rows, written_bytes, namespaces },
@@ -244,6 +251,9 @@ impl Repository {
         let cluster = Cluster::new(&keyspaces.client(client)?, &self.runtime);
         keyspaces.missing(&cluster).await?;
         let merged = self.merge(selection, &keyspaces.spans).await?;
+        if merged.may_have_deadlines() {
+            level::require_deadlines(&cluster).await?;
+        }
         let service = cluster::namespaces::namespaces(client, &self.runtime);
         let namespaces = match options.spans {
             Some(_) => NamespaceRestore::none(service),

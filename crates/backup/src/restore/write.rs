@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::bulk::{BulkError, BulkRow, BulkWriter, Expiry};
+use cribwork_types::Timestamp;
 use cribwork_types::keyspace::KeyspaceId;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -29,7 +30,8 @@ pub(super) struct Writer<'r> {
     rate_limit: RateLimit,
     progress: &'r dyn Progress,
     written_bytes: AtomicU64,
-    expired_rows: AtomicU64,
+    expired_raw_rows: AtomicU64,
+    expired_txn_rows: AtomicU64,
 }
 
 impl<'r> Writer<'r> {
@@ -40,16 +42,28 @@ impl<'r> Writer<'r> {
         rate_limit: RateLimit,
         progress: &'r dyn Progress,
     ) -> Self {
-        let (written_bytes, expired_rows) = Default::default();
-        Self { cluster, claim, keyspaces, rate_limit, progress, written_bytes, expired_rows }
+        Self {
+            cluster,
+            claim,
+            keyspaces,
+            rate_limit,
+            progress,
+            written_bytes: AtomicU64::new(0),
+            expired_raw_rows: AtomicU64::new(0),
+            expired_txn_rows: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn expired_rows(&self) -> u64 {
-        self.expired_rows.load(Ordering::Relaxed)
+    pub(super) fn expired_raw_rows(&self) -> u64 {
+        self.expired_raw_rows.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn expired_txn_rows(&self) -> u64 {
+        self.expired_txn_rows.load(Ordering::Relaxed)
     }
 
     pub(super) async fn write(&self, keyspace: KeyKind, rows: &[Row]) -> Result<(), BackupError> {
@@ -75,25 +89,33 @@ impl<'r> Writer<'r> {
         let size = |row: &BulkRow| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
         self.written_bytes
             .fetch_add(alive.iter().map(size).sum::<usize>() as u64, Ordering::Relaxed);
-        self.expired_rows.fetch_add((rows.len() - alive.len()) as u64, Ordering::Relaxed);
+        let expired =
+            if keyspace == KeyKind::Txn { &self.expired_txn_rows } else { &self.expired_raw_rows };
+        expired.fetch_add((rows.len() - alive.len()) as u64, Ordering::Relaxed);
         self.progress.advance(bytes);
         Ok(())
     }
 
     /// The rows that have not expired by the cluster's clock.
     async fn alive(&self, keyspace: KeyKind, rows: &[Row]) -> Result<Vec<BulkRow>, BackupError> {
-        let now_s = match rows.iter().any(|row| row.expires_s.is_some()) {
-            true => self.cluster.timestamp().await?.physical_ms() / 1000,
-            false => 0,
+        let ts = match rows.iter().any(Row::expires) {
+            true => self.cluster.timestamp().await?,
+            false => Timestamp::ZERO,
         };
-        let (now, family) = (self.cluster.client.now(), keyspace.family().unwrap_or_default());
-        let expiry = |at: u64| Expiry::At(now.saturating_add(Duration::from_secs(at - now_s)));
-        let alive = rows.iter().filter(|row| row.expires_s.is_none_or(|at| at > now_s));
+        let now = self.cluster.client.now();
+        let expiry = |row: &Row| match (row.expires_s, row.deadline_ms) {
+            (Some(at), _) => {
+                Expiry::At(now.saturating_add(Duration::from_secs(at - ts.physical_ms() / 1000)))
+            }
+            (None, Some(at)) => Expiry::Deadline(at),
+            (None, None) => Expiry::Never,
+        };
+        let alive = rows.iter().filter(|row| !row.is_expired_at(ts));
         let row = |row: &Row| BulkRow {
             key: row.key.clone(),
             value: Some(row.value.clone()),
-            family,
-            expiry: row.expires_s.map_or(Expiry::Never, expiry),
+            family: keyspace.family().unwrap_or_default(),
+            expiry: expiry(row),
         };
         Ok(alive.map(row).collect())
     }
@@ -123,11 +145,7 @@ mod tests {
     #[test]
     fn batches_respect_both_limits() {
         let lengths = |sizes: &[usize], bytes_max| {
-            let row = |size: &usize| Row {
-                key: "k".into(),
-                value: vec![0; size - 1].into(),
-                expires_s: None,
-            };
+            let row = |size: &usize| Row::new("k".into(), vec![0; size - 1].into());
             let rows: Vec<Row> = sizes.iter().map(row).collect();
             batches(&rows, bytes_max).iter().map(|batch| batch.len()).collect::<Vec<_>>()
         };

@@ -56,7 +56,7 @@ impl Builder {
     async fn rows(&self, name: String, state: &State, span: &KeyRange) -> Option<DataFile> {
         let mut writer = None;
         for (key, value) in state.iter().filter(|(key, _)| span.contains(key)) {
-            let row = Row { key: key.clone(), value: value.clone(), expires_s: None };
+            let row = format::Row::new(key.clone(), value.clone());
             writer.get_or_insert_with(FileWriter::new).add(&row);
         }
         let (file, content) = writer?.finish(name);
@@ -115,7 +115,12 @@ fn hour(number: u64) -> Timestamp {
 
 fn version(key: &str, ts: u64, value: Option<&str>) -> Version {
     let bytes = |text: &str| Bytes::from(text.to_owned());
-    Version { key: bytes(key), commit_ts: Timestamp(ts), value: value.map(bytes) }
+    Version {
+        key: bytes(key),
+        commit_ts: Timestamp(ts),
+        value: value.map(bytes),
+        deadline_ms: None,
+    }
 }
 
 /// The transactional and the raw keys that a restore of `span` would write.

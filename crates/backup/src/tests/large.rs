@@ -58,7 +58,9 @@ async fn a_backup_of_ten_times_the_limit_of_a_manifest_restores() {
         for value in ["first", "second"] {
             fill(&client, value).await;
             let manifest = create(&job, &client).await.unwrap().created.manifest;
-            assert!(encoded_bytes(&manifest) > 10 * LIMIT && manifest.format == FORMAT);
+            assert!(
+                encoded_bytes(&manifest) > 10 * LIMIT && manifest.format == format::DETAILS_FORMAT
+            );
             assert_eq!(manifest.increment.is_some(), value == "second");
             assert_eq!(reader.manifest(manifest.number).await, Ok(manifest));
         }

@@ -276,7 +276,7 @@ pub(crate) struct TempDir {
 // Selects raw and transactional keys alike.
 #[derive(Debug, Args)]
 pub(crate) struct Keys {
-    /// Only keys with this prefix: text, or 0x followed by hexadecimal digits; may be repeated
+    /// Only keys with this prefix: text, a tuple, or 0x followed by hexadecimal digits; may be repeated
     #[arg(long, value_parser = parse::key)]
     pub(crate) prefix: Vec<Bytes>,
     /// Only keys from START up to, but not including, END; "" is unbounded; may be repeated

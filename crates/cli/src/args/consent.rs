@@ -39,14 +39,14 @@ mod tests {
         explain range, explain store, feed cursors, feed status, health, init, keyspace create, keyspace list, \
         kv get, kv locate, kv scan, kv ttl, node-config, nodes, range, ranges, role create, role list, rule list, \
         start, status, store compare, store show, timestamp, top, txn get, txn locate, txn scan, txn show, \
-        user create, user list, verify, version, whoami, workload check";
+        txn wait, user create, user list, verify, version, whoami, workload check";
     /// Commands that move data, and lose none.
     const MOVING: &str =
         "decommission, drain, merge, move-replica, scatter, split, transfer-leader";
     /// Commands that change only the keys, the record or the files that their arguments name.
     const NAMED: &str = "backup forget, cert node, cert revoke, cert user, config reset, config set, kv cas, \
         kv export, kv put, man, role grant, role revoke, rule delete, rule set, txn apply, txn export, txn put, \
-        user grant, user passwd, user quota, user revoke";
+        txn append, user grant, user passwd, user quota, user revoke";
     /// Commands that write only under a prefix of their own.
     const WORKLOADS: &str = "workload append, workload bank, workload feed, workload kv, workload register, \
         workload skew, workload ycsb";

@@ -7,13 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{ArgGroup, Args, Subcommand};
 use cribwork_transfer::Family;
+use cribwork_types::expiry::Expiry;
 
 use crate::args::time::{self, Time};
 use crate::args::transfer::{EXPORT_HELP, ExportFlags, IMPORT_HELP, ImportFlags};
 use crate::args::{Consent, parse};
 
 pub(super) const KV_HELP: &str = "\
-A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` do not see each other's keys.
+A KEY is text, a tuple such as '(\"user\", 48)', or 0x followed by hexadecimal digits. `kv` and `txn` do not see
+each other's keys.
 
 Examples:
   cribwork kv put user/1 Ada
@@ -24,10 +26,14 @@ Examples:
   cribwork kv export > rows.jsonl";
 
 pub(super) const TXN_HELP: &str = "\
-A KEY is text, or 0x followed by hexadecimal digits. `kv` and `txn` do not see each other's keys.
+A KEY is text, a tuple such as '(\"user\", 48)', or 0x followed by hexadecimal digits. `kv` and `txn` do not see
+each other's keys.
 
 Examples:
   cribwork txn put user/1 Ada
+  cribwork txn put '(\"session\", 7)' token --ttl 30m
+  cribwork txn append orders book
+  cribwork txn wait lock --absent
   cribwork txn get user/1 --at '5 minutes ago'
   cribwork txn scan --prefix user/ --count
   cribwork txn apply expect a 10 put a 7 put b 3
@@ -65,14 +71,37 @@ changes, then its get. Integers are stored as decimal text, and the new values a
 their versions.
   add KEY N                    add N; an absent key counts as 0
   min KEY N, max KEY N         keep the smaller or the larger of the key's integer and N
+  append LOG VALUE             append to a log, and print the entry's number
   at-least KEY N               write nothing and exit 1 if the key's integer is below N
   at-most KEY N                write nothing and exit 1 if it is above N
   expect-version KEY VERSION   write nothing and exit 1 unless the key has this version
 
+`ttl DURATION` after a put, append, add, min or max makes the value expire. The last three keep the
+deadline of a key that exists.
+
 Examples:
   cribwork txn apply expect a 10 put a 7 put b 3
   cribwork txn apply at-least a 3 add a -3 add b 3 --receipt done/17
+  cribwork txn apply at-most hits 99 add hits 1 ttl 1m
   cribwork txn apply --file transfer.txt";
+
+const APPEND_HELP: &str = "\
+The entries of the log orders have the keys (\"orders\", 1), (\"orders\", 2) and so on, in commit order and without gaps.
+
+Examples:
+  cribwork txn append orders book --receipt done/17
+  cribwork txn append '(\"audit\", 48)' login --ttl 30days
+  cribwork txn scan --prefix '(\"orders\",)'";
+
+const WAIT_HELP: &str = "\
+Without a condition, the command waits until the value differs from the one that it has read first. An expiry counts as
+a deletion. A state that ends before the command reads it is missed; `feed follow` shows every change. The command
+waits without limit, unless you pass --timeout.
+
+Examples:
+  cribwork txn wait config && cribwork txn get config
+  cribwork txn wait job/7/state --value done --timeout 10m
+  cribwork txn wait --prefix '(\"jobs\",)' --exists";
 
 const PUT_HELP: &str = "\
 A value from a file or stdin is stored byte for byte, including a trailing newline. Empty stdin is
@@ -130,7 +159,19 @@ pub(crate) enum KvCommand {
 pub(crate) enum Txn {
     /// Write a key; exit 0 only if the cluster has acknowledged it
     #[command(after_help = PUT_HELP)]
-    Put(Put),
+    Put {
+        #[command(flatten)]
+        put: Put,
+        /// Expire the key this long after the commit, such as 500ms or 12h
+        #[arg(long, value_parser = txn_ttl)]
+        ttl: Option<Duration>,
+    },
+    /// Append a value to a log, and print the entry's number
+    #[command(after_help = APPEND_HELP)]
+    Append(Append),
+    /// Wait until a key changes, exists, is absent or has a value
+    #[command(after_help = WAIT_HELP)]
+    Wait(Wait),
     #[command(flatten)]
     Data(Data),
     /// Run several operations in one transaction
@@ -240,6 +281,53 @@ pub(crate) struct Put {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct Append {
+    /// The log: a tuple, text that stands for a tuple of one string, or 0x and the prefix of its keys
+    #[arg(value_parser = parse::log)]
+    pub(crate) log: Bytes,
+    /// The value; read from stdin if omitted
+    #[arg(allow_negative_numbers = true)]
+    pub(crate) value: Option<OsString>,
+    /// Read the value from this file, byte for byte; - for stdin
+    #[arg(long, conflicts_with = "value")]
+    pub(crate) file: Option<PathBuf>,
+    /// Interpret the value as hexadecimal
+    #[arg(long)]
+    pub(crate) hex: bool,
+    /// Expire the entry this long after the commit, such as 500ms or 12h
+    #[arg(long, value_parser = txn_ttl)]
+    pub(crate) ttl: Option<Duration>,
+    /// Record the outcome in this new key, so that running the command again appends nothing
+    #[arg(long, value_name = "KEY", value_parser = parse::key)]
+    pub(crate) receipt: Option<Bytes>,
+    /// Expire the receipt after this time
+    #[arg(long, value_name = "TTL", value_parser = txn_ttl, requires = "receipt")]
+    pub(crate) receipt_ttl: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Wait {
+    /// The key
+    #[arg(value_parser = parse::key)]
+    pub(crate) key: Bytes,
+    /// Wait on all keys that start with KEY
+    #[arg(long)]
+    pub(crate) prefix: bool,
+    /// Wait until the key exists; with --prefix, until any does
+    #[arg(long, conflicts_with = "absent")]
+    pub(crate) exists: bool,
+    /// Wait until the key does not exist; with --prefix, until none does
+    #[arg(long)]
+    pub(crate) absent: bool,
+    /// Wait until the key has this value
+    #[arg(long, allow_negative_numbers = true, conflicts_with_all = ["prefix", "exists", "absent"])]
+    pub(crate) value: Option<OsString>,
+    /// Interpret the value as hexadecimal
+    #[arg(long, requires = "value")]
+    pub(crate) hex: bool,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct Cas {
     #[command(flatten)]
     pub(crate) put: Put,
@@ -329,6 +417,9 @@ pub(crate) struct Apply {
     /// Record the outcome in this new key, so that running the command again changes nothing; implies --one-shot
     #[arg(long, value_name = "KEY", value_parser = parse::key)]
     pub(crate) receipt: Option<Bytes>,
+    /// Expire the receipt after this time
+    #[arg(long, value_name = "TTL", value_parser = txn_ttl, requires = "receipt")]
+    pub(crate) receipt_ttl: Option<Duration>,
     /// Read the keys as they were at this time or timestamp; allows only get, expect and absent
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time::parse)]
     #[arg(conflicts_with_all = ["one_shot", "receipt"])]
@@ -353,6 +444,12 @@ fn ttl(text: &str) -> Result<Duration, String> {
         return Err("the unit M is ambiguous; use \"m\" for minutes, or \"months\"".to_owned());
     }
     text.parse().map(Duration::from_secs).or_else(|_| parse::duration(text))
+}
+
+/// As [`ttl`], within the limits of a transactional key.
+pub(crate) fn txn_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = ttl(text)?;
+    Expiry::After(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)).checked().map(|_| ttl)
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ pub(crate) use self::backup::{
 pub(crate) use self::cert::{Cert, Certificates, Revoke, Validity};
 pub(crate) use self::consent::{AllowEmpty, Consent};
 pub(crate) use self::data::{
-    Apply, Cas, Data, Delete, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn,
+    Append, Apply, Cas, Data, Delete, Get, Kv, KvCommand, Listing, Put, Show, Span, Txn, Wait,
+    txn_ttl,
 };
 pub(crate) use self::debug::DebugCommand;
 pub(crate) use self::etcd::{Etcd, EtcdImport, EtcdUsers};
@@ -116,7 +117,7 @@ pub(crate) enum Command {
     /// List the ranges in key order
     #[command(after_help = RANGES_HELP)]
     Ranges {
-        /// Start with the range of this key: text, or 0x followed by hexadecimal digits
+        /// Start with the range of this key: text, a tuple, or 0x followed by hexadecimal digits
         #[arg(long, value_name = "KEY", value_parser = parse::key)]
         from: Option<Bytes>,
         /// Treat --from as a raw key or a range bound, instead of a transactional key
@@ -134,7 +135,7 @@ pub(crate) enum Command {
     /// Split a range at a key
     #[command(after_help = SPLIT_HELP)]
     Split {
-        /// The first key of the new range: text, or 0x followed by hexadecimal digits
+        /// The first key of the new range: text, a tuple, or 0x followed by hexadecimal digits
         #[arg(value_parser = parse::key)]
         key: Bytes,
         /// Treat KEY as a raw key; required to split between raw keys that share their first eight

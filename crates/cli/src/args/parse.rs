@@ -14,13 +14,22 @@ pub(crate) fn bound(text: &str) -> Result<Bytes, String> {
     parse_bound(text).map_err(|why| format!("{why}; {}", spelling::for_text(text)))
 }
 
-/// Parses a key: text, or `0x` followed by hexadecimal digits.
+/// Parses a key: text, a tuple, or `0x` followed by hexadecimal digits.
 pub(crate) fn key(text: &str) -> Result<Bytes, String> {
     let key = bound(text)?;
     if key.is_empty() {
         return Err("a key must not be empty".to_owned());
     }
     Ok(key)
+}
+
+/// Parses the name of a log into the prefix of its keys. As in the clients, text stands for a tuple of one string.
+pub(crate) fn log(text: &str) -> Result<Bytes, String> {
+    let key = key(text)?;
+    if key != text.as_bytes() {
+        return Ok(key);
+    }
+    Ok(cribwork_client::tuple::pack(&(text,)).into())
 }
 
 /// Parses a duration such as `10s` or `500ms`.

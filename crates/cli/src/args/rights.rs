@@ -19,7 +19,7 @@ Examples:
   cribwork user quota alice --rate 5000 --connections 16";
 
 pub(super) const ROLE_HELP: &str = "\
-A key is text, or 0x followed by hexadecimal digits. A user has the rights of all its roles.
+A key is text, a tuple, or 0x followed by hexadecimal digits. A user has the rights of all its roles.
 
 Examples:
   cribwork role create app

@@ -34,7 +34,7 @@ pub(crate) enum RuleCommand {
 pub(crate) struct RuleSet {
     /// Name of the rule: letters, digits and _
     pub(crate) name: String,
-    /// Apply to the raw and transactional keys with this prefix: text, or 0x and hexadecimal digits
+    /// Apply to the raw and transactional keys with this prefix: text, a tuple, or 0x and hexadecimal digits
     #[arg(long, value_parser = parse::key, conflicts_with = "namespace")]
     pub(crate) prefix: Option<Bytes>,
     /// Apply to this etcd namespace

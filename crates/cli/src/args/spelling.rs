@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use clap::ArgMatches;
 use cribwork_types::text::excerpt;
+use cribwork_types::tuple_text;
 
 /// Advice does not spell out longer keys.
 const SPELLED_BYTES_MAX: usize = 128;
@@ -21,8 +22,13 @@ pub(crate) fn typed_keys(matches: &ArgMatches) -> Vec<String> {
     typed.map(|key| key.to_string_lossy().into_owned()).collect()
 }
 
-/// Advice for a key that has escapes.
+/// Advice for a key that has escapes, or is nearly a tuple.
 pub(crate) fn for_escapes(typed: &str) -> Option<String> {
+    let why = tuple_text::parse(typed).err()?;
+    // A shell or a script removes the quotes from a tuple that is not quoted as a whole.
+    if typed.starts_with('(') && typed.contains(['"', '\'', ',']) {
+        return Some(format!("the key {} is taken as text, not as a tuple: {why}", excerpt(typed)));
+    }
     let key = unescape(typed).filter(|key| key != typed.as_bytes())?;
     Some(format!(
         "the backslashes in the key {} are taken literally; for the key that is printed like this, pass {}",
@@ -40,7 +46,7 @@ pub(crate) fn for_bound(typed: &str) -> Option<String> {
 
 /// Advice for a key that does not exist.
 pub(crate) fn for_absent(typed: &str) -> Option<String> {
-    if typed.starts_with("0x") {
+    if typed.starts_with("0x") || tuple_text::is_lookalike(typed.as_bytes()) {
         return Some(for_text(typed));
     }
     let from_json =
@@ -48,7 +54,7 @@ pub(crate) fn for_absent(typed: &str) -> Option<String> {
     from_json.or_else(|| for_escapes(typed))
 }
 
-/// Advice for a key whose own text starts with `0x`.
+/// Advice for a key whose own text starts with `0x`, or looks like a tuple.
 pub(crate) fn for_text(typed: &str) -> String {
     format!("for the key whose text is {}, pass {}", excerpt(typed), in_hex(typed.as_bytes()))
 }

@@ -10,6 +10,7 @@ pub(super) const TIKV_HELP: &str = "\
 Transactional keys are copied at one snapshot. Raw keys have no snapshot, so stop their writers first. Each command
 reads both clusters a second time, and succeeds only if they agree. If it is interrupted, run it again in the same
 directory to resume it. Keep applications away from the target until then. --timeout applies to each request.
+TiKV cannot keep the deadline of a transactional key, so an exported key never expires there.
 
 Examples:
   cribwork tikv import --from pd1:2379 --txn
@@ -43,7 +44,7 @@ pub(crate) enum Tikv {
 pub(crate) struct TikvCopy {
     #[command(flatten)]
     pub(crate) options: CopyOptions,
-    /// Only keys with this prefix: text, or 0x followed by hexadecimal digits
+    /// Only keys with this prefix: text, a tuple, or 0x followed by hexadecimal digits
     #[arg(long, value_parser = parse::key)]
     pub(crate) prefix: Option<Bytes>,
     #[command(flatten)]

@@ -11,8 +11,9 @@ By default, prints one JSON object per key: {\"key\":\"a\",\"value\":\"1\"}. Bin
 instead. `import` reads every format back without loss. In CSV and TSV, text that a spreadsheet would
 run as a formula gets an apostrophe, and the export warns about it.
 
-`txn export` reads a consistent snapshot. `kv export` does not; it covers all column families unless --cf
-selects one, and adds cf and ttl (remaining seconds) where they apply. --timeout applies to each request.
+`txn export` reads a consistent snapshot, and adds deadline_ms (Unix milliseconds) to a value that expires.
+`kv export` reads no snapshot; it covers all column families unless --cf selects one, and adds cf and ttl
+(remaining seconds) where they apply. --timeout applies to each request.
 
 Examples:
   cribwork txn export --file rows.jsonl.zst

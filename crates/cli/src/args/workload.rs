@@ -198,7 +198,7 @@ pub(crate) struct LoadFlags {
     /// Number of ranges to split the workload's keys into; 1 means no splitting
     #[arg(long, default_value_t = 16)]
     ranges: u32,
-    /// Prefix of every key: text, or 0x followed by hexadecimal digits [default: none]
+    /// Prefix of every key: text, a tuple, or 0x followed by hexadecimal digits [default: none]
     #[arg(long, value_name = "PREFIX", value_parser = parse::bound)]
     key_prefix: Option<Bytes>,
     /// Form of the unique part of each key: binary (four bytes), counter (twenty digits), time (RFC

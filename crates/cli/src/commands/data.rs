@@ -1,17 +1,20 @@
 //! `kv` and `txn`: commands that read and write keys, through the raw API or in one transaction each.
 
+mod append;
 mod apply;
 mod export;
 mod import;
 mod input;
 pub(super) mod loss;
 mod one_shot;
+mod prefix_hint;
 mod progress;
 mod read;
 mod script;
 pub(super) mod span;
 mod txn_abort;
 mod txn_show;
+mod wait;
 mod write;
 
 use cribwork_transfer::{Api, raw};
@@ -35,7 +38,9 @@ pub(crate) async fn kv(context: &Context, Kv { cf, command }: Kv) -> Result<(), 
 /// Runs a `txn` command.
 pub(crate) async fn txn(context: &Context, command: Txn) -> Result<(), Failure> {
     match command {
-        Txn::Put(put) => write::put(context, Api::Txn, put, None).await,
+        Txn::Put { put, ttl } => write::put(context, Api::Txn, put, ttl).await,
+        Txn::Append(args) => append::append(context, args).await,
+        Txn::Wait(args) => wait::wait(context, args).await,
         Txn::Apply(apply) => apply::apply(context, apply).await,
         Txn::Show(args) => within(context, Kind::BulkRead, txn_show::show(context, args)).await,
         Txn::Abort { ts, consent } => txn_abort::abort(context, ts, consent).await,

@@ -13,7 +13,7 @@ pub(crate) mod shapes;
 pub(crate) mod shorten;
 mod stderr;
 
-pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex};
+pub(crate) use cribwork_console::shapes::{as_argument, escaped, escaped_lines, hex, plain_key};
 
 pub(crate) use self::print::{
     Pages, bytes, json_file, line, note, print, print_fields, render, stderr_line, table, warn,

@@ -1,6 +1,8 @@
 //! The JSON documents and tables that several commands share. Scripts rely on the JSON: fields may be added, but never
 //! renamed or removed.
 
+use std::time::SystemTime;
+
 use bytes::Bytes;
 use comfy_table::Table;
 pub(crate) use cribwork_console::shapes::Setting;
@@ -10,8 +12,8 @@ pub(crate) use cribwork_rpc::units::approximate_size as size;
 use cribwork_server::health::Survey;
 use serde::Serialize;
 
-use crate::output::hex;
 use crate::output::table;
+use crate::output::{hex, plain_key};
 
 pub(crate) type Status = shapes::Status<u64>;
 pub(crate) type Range = shapes::Range<u64>;
@@ -65,6 +67,9 @@ pub(crate) struct Pair {
     value: Option<String>,
     key_hex: String,
     value_hex: String,
+    /// Only for a transactional value that expires, in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deadline_ms: Option<u64>,
     #[serde(skip)]
     plain: (String, String),
 }
@@ -73,12 +78,17 @@ impl Pair {
     pub(crate) fn new((key, value): (Bytes, Bytes)) -> Self {
         let text = |bytes: &Bytes| std::str::from_utf8(bytes).ok().map(str::to_owned);
         Self {
-            plain: (plain(&key), plain(&value)),
+            plain: (plain_key(&key), plain(&value)),
+            deadline_ms: None,
             key_hex: hex(&key),
             value_hex: hex(&value),
             key: text(&key),
             value: text(&value),
         }
+    }
+
+    pub(crate) fn expiring(self, deadline_ms: Option<u64>) -> Self {
+        Self { deadline_ms, ..self }
     }
 }
 
@@ -147,6 +157,16 @@ pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
     rows
 }
 
+/// A deadline in RFC 3339 form.
+pub(crate) fn deadline_text(deadline_ms: u64) -> String {
+    cribwork_backup::format_time(cribwork_types::Timestamp::new(deadline_ms, 0))
+}
+
+/// A deadline of the client, in Unix milliseconds.
+pub(crate) fn unix_ms(deadline: SystemTime) -> u64 {
+    deadline.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |it| it.as_millis() as u64)
+}
+
 pub(crate) fn ranges_table<'a>(ranges: impl IntoIterator<Item = &'a Range>) -> Table {
     let mut rows = table(["RANGE", "START", "END", "EPOCH", "LEADER", "REPLICAS", "SIZE", "STATE"]);
     for range in ranges {
@@ -160,8 +180,8 @@ pub(crate) fn ranges_table<'a>(ranges: impl IntoIterator<Item = &'a Range>) -> T
         });
         rows.add_row(vec![
             range.id.to_string(),
-            range.plain.0.clone(),
-            range.plain.1.clone(),
+            range.tuples.0.as_ref().unwrap_or(&range.plain.0).clone(),
+            range.tuples.1.as_ref().unwrap_or(&range.plain.1).clone(),
             format!("{}:{}", range.conf_ver, range.version),
             leader,
             stores.collect::<Vec<_>>().join(","),

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cribwork_types::expiry;
+use cribwork_types::tuple_text::Quoted;
 
 use super::Retry;
 use super::raw::{self, Change};
@@ -11,7 +13,7 @@ use crate::channel::is_connection_code;
 use crate::raw::seconds;
 use crate::{Client, ClientError, Isolation, TransactOptions, Transaction, TransactionOptions};
 
-/// When a raw key expires.
+/// When a key expires. Only [`Self::Deadline`] applies to a transactional key, and only the others to a raw one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
     /// It does not.
@@ -21,6 +23,8 @@ pub enum Expiry {
     After(Duration),
     /// At this time on the clock of [`Client::now`]. A key that is due by the time of its write is deleted.
     At(Duration),
+    /// At this Unix time in milliseconds, by the cluster's timestamps. A value that is due is written, but never seen.
+    Deadline(u64),
 }
 
 /// A put or a deletion. The key may be empty.
@@ -32,7 +36,7 @@ pub struct BulkRow {
     pub value: Option<Bytes>,
     /// The column family of a raw key; empty for the default.
     pub family: &'static str,
-    /// Only for a raw key.
+    /// When the value expires.
     pub expiry: Expiry,
 }
 
@@ -149,11 +153,14 @@ impl BulkWriter {
             if !self.holds_guard(&transaction).await? {
                 return Ok(false);
             }
-            for BulkRow { key, value, .. } in rows {
-                match value.clone() {
-                    Some(value) if key.is_empty() => transaction.put_empty_key(value)?,
-                    Some(value) => transaction.put(key.clone(), value)?,
-                    None => transaction.delete(key.clone())?,
+            for BulkRow { key, value, expiry, .. } in rows {
+                match (value.clone(), *expiry) {
+                    (Some(value), Expiry::Deadline(ms)) => {
+                        transaction.put_expiring(key.clone(), value, expiry::Expiry::At(ms))?;
+                    }
+                    (Some(value), _) if key.is_empty() => transaction.put_empty_key(value)?,
+                    (Some(value), _) => transaction.put(key.clone(), value)?,
+                    (None, _) => transaction.delete(key.clone())?,
                 }
             }
             Ok(true)
@@ -171,7 +178,7 @@ fn raw_changes(rows: &[BulkRow], now: Duration) -> BTreeMap<(&'static str, bool)
     let mut changes: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for row in latest.into_values() {
         let ttl = match row.expiry {
-            Expiry::Never => Some(Duration::ZERO),
+            Expiry::Never | Expiry::Deadline(_) => Some(Duration::ZERO),
             Expiry::After(ttl) => Some(ttl),
             Expiry::At(at) => (at > now).then(|| at - now),
         };
@@ -196,7 +203,7 @@ fn naming(key: &[u8], mut error: ClientError) -> ClientError {
     if let ClientError::Invalid { why: text, .. } | ClientError::Refused { message: text, .. } =
         &mut error
     {
-        *text = format!("cannot write the key \"{}\": {text}", key.escape_ascii());
+        *text = format!("cannot write the key {}: {text}", Quoted(key));
     }
     error
 }

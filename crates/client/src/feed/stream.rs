@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use cribwork_proto::cribwork::feed as wire;
 use cribwork_types::feed::{DESTROYED_CODE, Position};
@@ -31,7 +32,7 @@ pub struct FeedOptions {
     pub unordered: bool,
 }
 
-/// One committed put or deletion.
+/// One committed put or deletion. [`Feed::deadline`] tells when its value expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     /// The user key.
@@ -81,8 +82,10 @@ pub struct Feed {
     request: wire::FollowRequest,
     /// The position after the last delivered event.
     position: Position,
-    /// The rest of the last response.
-    pending: VecDeque<FeedEvent>,
+    /// The rest of the last response, with the `deadline_ms` of each event.
+    pending: VecDeque<(FeedEvent, u64)>,
+    /// Of the last delivered event; 0 if it has none.
+    deadline_ms: u64,
     source: Option<Source>,
     /// Outlives a cancelled call of [`Self::next`], which may be shorter than connecting or leaving a silent node.
     opening: Option<Opening>,
@@ -207,6 +210,7 @@ impl Client {
             },
             position: Position::at(Timestamp::ZERO),
             pending: VecDeque::new(),
+            deadline_ms: 0,
             source: None,
             opening: None,
             silence: Silence::default(),
@@ -241,6 +245,18 @@ impl Feed {
         &self.position
     }
 
+    /// When the value of the change that [`Self::next`] has just returned expires. `None` if it does not, and after a
+    /// deletion or a checkpoint. The feed shows a deletion soon after the deadline, unless the key is written again.
+    pub fn deadline(&self) -> Option<SystemTime> {
+        self.deadline_ms().map(|ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms))
+    }
+
+    /// As [`Self::deadline`], in Unix milliseconds.
+    #[doc(hidden)]
+    pub fn deadline_ms(&self) -> Option<u64> {
+        Some(self.deadline_ms).filter(|ms| *ms != 0)
+    }
+
     /// Waits for the next event. If the node fails or stays silent, the feed resumes at another one. Cancelling this
     /// call loses nothing.
     ///
@@ -249,7 +265,8 @@ impl Feed {
     /// Otherwise a [`FeedError`](super::FeedError), or another rejection.
     pub async fn next(&mut self) -> Result<FeedEvent, ClientError> {
         loop {
-            if let Some(event) = self.pending.pop_front() {
+            if let Some((event, deadline_ms)) = self.pending.pop_front() {
+                self.deadline_ms = deadline_ms;
                 self.advance(&event);
                 return Ok(event);
             }
@@ -322,9 +339,12 @@ impl Feed {
     fn queue(&mut self, response: wire::FollowResponse) {
         self.outage = None;
         self.request.history_id = response.history_id;
-        self.pending.extend(response.changes.into_iter().map(|it| FeedEvent::Change(it.into())));
+        for change in response.changes {
+            let deadline_ms = change.deadline_ms;
+            self.pending.push_back((FeedEvent::Change(change.into()), deadline_ms));
+        }
         if response.checkpoint != 0 {
-            self.pending.push_back(FeedEvent::Checkpoint(Timestamp(response.checkpoint)));
+            self.pending.push_back((FeedEvent::Checkpoint(Timestamp(response.checkpoint)), 0));
         }
     }
 
@@ -380,8 +400,6 @@ fn ended() -> ChannelError {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use async_trait::async_trait;
     use cribwork_types::Runtime;
 
@@ -446,6 +464,7 @@ mod tests {
             request: wire::FollowRequest::default(),
             position: Position::at(position),
             pending: VecDeque::new(),
+            deadline_ms: 0,
             source: None,
             opening: None,
             silence: Silence::default(),
@@ -546,5 +565,22 @@ mod tests {
         let after = |key| Change::from(change(key)).position();
         assert!(*feed.position() < after("b"), "the feed would resume after an undelivered change");
         assert_eq!(*feed.position(), after("a"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deadline_belongs_only_to_its_change() {
+        let changes =
+            [5, 0, 7].map(|deadline_ms| wire::Change { deadline_ms, ..Default::default() });
+        let mut feed = feed_at(&Cluster::new(&[]).client().await, Timestamp::ZERO);
+        feed.queue(wire::FollowResponse {
+            changes: changes.into(),
+            checkpoint: 9,
+            ..Default::default()
+        });
+        for ms in [Some(5), None, Some(7), None] {
+            feed.next().await.unwrap();
+            let expected = ms.map(|ms| SystemTime::UNIX_EPOCH + Duration::from_millis(ms));
+            assert_eq!(feed.deadline(), expected);
+        }
     }
 }

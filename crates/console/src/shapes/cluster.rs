@@ -5,7 +5,7 @@ use cribwork_server::health::{Problem, Survey};
 use serde::Serialize;
 
 use super::escape::hex;
-use super::keys::plain_bound;
+use super::keys::{plain_bound, tuple_bound};
 
 /// One problem of a health check.
 #[derive(Debug, Serialize)]
@@ -165,6 +165,10 @@ pub struct Range<I> {
     /// The decoded bounds, for the table.
     #[serde(skip)]
     pub plain: (String, String),
+    /// The notation of each bound that is a tuple.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub tuples: (Option<String>, Option<String>),
 }
 
 impl<I: From<u64>> From<admin::RangeInfo> for Range<I> {
@@ -185,6 +189,7 @@ impl<I: From<u64>> From<admin::RangeInfo> for Range<I> {
             size_bytes: range.size_bytes,
             state: range.state,
             plain: (plain_bound(&range.start, "-inf"), plain_bound(&range.end, "+inf")),
+            tuples: (tuple_bound(&range.start), tuple_bound(&range.end)),
         }
     }
 }

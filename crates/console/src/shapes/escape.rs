@@ -1,6 +1,7 @@
 //! Makes arbitrary text and bytes safe to show on a terminal or a page.
 
 pub use cribwork_types::text::{escaped, escaped_lines, is_control};
+use cribwork_types::tuple_text::is_lookalike;
 
 /// Encodes bytes as hexadecimal digits, without `0x`.
 pub fn hex(bytes: &[u8]) -> String {
@@ -10,7 +11,9 @@ pub fn hex(bytes: &[u8]) -> String {
 /// Formats a key so that it can be passed as an argument.
 pub fn as_argument(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
-        Ok(text) if !text.starts_with("0x") && escaped(text) == text => text.to_owned(),
+        Ok(text) if !text.starts_with("0x") && !is_lookalike(key) && escaped(text) == text => {
+            text.to_owned()
+        }
         _ => format!("0x{}", hex(key)),
     }
 }

@@ -2,17 +2,17 @@
 
 use bytes::Bytes;
 use cribwork_types::namespace::Name;
-use cribwork_types::{KeyRange, key};
+use cribwork_types::{KeyRange, key, tuple_text};
 
 use super::escape::hex;
 
-/// Parses one bound of a span: text, or `0x` followed by hexadecimal digits. Empty means unbounded.
+/// Parses one bound of a span: text, a tuple, or `0x` followed by hexadecimal digits. Empty means unbounded.
 ///
 /// # Errors
 /// What is wrong with the digits.
 pub fn parse_bound(text: &str) -> Result<Bytes, String> {
     let Some(digits) = text.strip_prefix("0x") else {
-        return Ok(Bytes::copy_from_slice(text.as_bytes()));
+        return Ok(tuple_text::parse(text).unwrap_or_else(|_| text.into()).into());
     };
     if digits.len() % 2 == 1 {
         return Err("odd number of hexadecimal digits".to_owned());
@@ -36,6 +36,20 @@ pub fn with_prefix(prefix: Bytes) -> KeyRange {
 /// The bytes as text if they are UTF-8, and otherwise with escapes. It may hold control characters.
 pub fn plain(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+/// As [`plain`], but a tuple has its notation.
+#[doc(hidden)]
+pub fn plain_key(key: &[u8]) -> String {
+    tuple_text::spelled(key).unwrap_or_else(|| plain(key))
+}
+
+/// The notation of a range bound that is a tuple.
+pub(crate) fn tuple_bound(bound: &[u8]) -> Option<String> {
+    match key::decode(bound) {
+        Ok(plain) => tuple_text::format(&plain),
+        Err(_) => tuple_text::format(bound).filter(|_| key::is_raw_bound(bound)),
+    }
 }
 
 /// Decodes and escapes a range bound. A raw bound is shown as the raw key that it is, and `empty` stands for an open one.
@@ -90,5 +104,21 @@ mod tests {
             assert_eq!(plain_bound(&segment, ""), format!("etcd:{text}/0102"));
         }
         assert_eq!(plain_bound(&key::encode(b"a longer user key"), ""), "a longer user key");
+    }
+
+    #[test]
+    fn a_tuple_is_typed_as_it_is_shown() {
+        let key = parse_bound(r#"("user", 48)"#).unwrap();
+        assert_eq!(key, &b"\x02user\x00\x150"[..]);
+        assert_eq!(plain_key(&key), r#"("user", 48)"#);
+        assert_eq!(tuple_bound(&key::encode(&key)), Some(plain_key(&key)));
+    }
+
+    #[test]
+    fn text_that_looks_like_a_tuple_stays_reachable() {
+        for key in [&b"(1, 2)"[..], b"(1)", b"(a, b)"] {
+            assert_eq!(parse_bound(&plain_key(key)).unwrap(), key);
+            assert_eq!(parse_bound(&super::super::as_argument(key)).unwrap(), key);
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use cribwork_auth::Space;
 use cribwork_proto::cribwork::inspect::{HotKey, LoadResponse};
+use cribwork_types::tuple_text;
 use serde::Serialize;
 
 use super::escape::{escaped, hex};
@@ -48,6 +49,9 @@ pub struct HotKeyRow<I> {
     pub key: String,
     /// Null if the key is hidden.
     pub key_hex: Option<String>,
+    /// Only for a tuple that is not hidden.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_tuple: Option<String>,
     pub space: &'static str,
     pub range: I,
     pub load: u64,
@@ -106,7 +110,8 @@ fn key_row<I>(it: &HotKey, range: I, may_read: &impl Fn(Space, &[u8]) -> bool) -
     let is_shown = !it.key.is_empty() && may_read(space, &it.key[..]);
     let text = if is_shown { plain(&it.key) } else { it.hash.clone() };
     let (key, key_hex) = (escaped(&text).into_owned(), is_shown.then(|| hex(&it.key)));
-    HotKeyRow { key, key_hex, space: name, range, load: it.load }
+    let key_tuple = tuple_text::format(&it.key).filter(|_| is_shown);
+    HotKeyRow { key, key_hex, key_tuple, space: name, range, load: it.load }
 }
 
 #[cfg(test)]
@@ -144,5 +149,13 @@ mod tests {
             let row = key_row(&key, 1_u64, &|space: Space, _: &[u8]| space == granted);
             assert_eq!((row.key.as_str(), row.space), (shown, "etcd"));
         }
+    }
+
+    #[test]
+    fn a_tuple_is_added_unless_the_key_is_hidden() {
+        let key = HotKey { key: "\x02a\0".into(), hash: "<hash>".to_owned(), raw: false, load: 1 };
+        let shown = key_row(&key, 1_u64, &|_: Space, _: &[u8]| true);
+        assert_eq!((&*shown.key, shown.key_tuple.as_deref()), (r"\x02a\x00", Some(r#"("a",)"#)));
+        assert_eq!(key_row(&key, 1_u64, &|_: Space, _: &[u8]| false).key_tuple, None);
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use cribwork_client::{Client, ClientError, TxnRecords};
 use cribwork_proto::cribwork::txn::Trace;
 use cribwork_proto::kvrpcpb::{LockInfo, Op};
-use cribwork_types::{KeyRange, RangeId, Timestamp};
+use cribwork_types::{KeyRange, RangeId, Timestamp, tuple_text};
 use serde::Serialize;
 
 use super::escape::hex;
@@ -29,6 +29,8 @@ pub struct LockRow<I> {
     pub key: Option<String>,
     /// The key in hexadecimal.
     pub key_hex: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_tuple: Option<String>,
     /// The key's range.
     pub range: I,
     /// The kind of write.
@@ -53,6 +55,8 @@ pub struct RecordRow<I> {
     pub key: Option<String>,
     /// The key in hexadecimal.
     pub key_hex: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_tuple: Option<String>,
     /// The key's range.
     pub range: I,
     /// The kind of write.
@@ -251,6 +255,7 @@ impl TxnScan {
         let lock = |(range, lock): (RangeId, LockInfo)| LockRow {
             key: text(&lock.key),
             key_hex: hex(&lock.key),
+            key_tuple: tuple_text::format(&lock.key),
             range: range.get().into(),
             kind: kind(lock.lock_type()),
             primary_hex: hex(&lock.primary_lock),
@@ -263,6 +268,7 @@ impl TxnScan {
         let record = |(range, record): (RangeId, Trace)| RecordRow {
             key: text(&record.key),
             key_hex: hex(&record.key),
+            key_tuple: tuple_text::format(&record.key),
             range: range.get().into(),
             kind: kind(record.op()),
             commit_ts: record.commit_ts.into(),

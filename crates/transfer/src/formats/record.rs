@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
+use cribwork_types::expiry::Expiry;
 use cribwork_types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use cribwork_types::text::excerpt;
 
@@ -14,8 +15,10 @@ use crate::{Family, ImportOptions};
 
 pub(super) const FIX_HINT: &str =
     "correct the row and import again; --dry-run checks a file without writing";
-pub(super) const UNKNOWN_HINT: &str = "a row has key and value, and may have ttl and cf; pass \
+pub(super) const UNKNOWN_HINT: &str = "a row has key and value, and may have ttl, cf and deadline_ms; pass \
     --ignore-unknown to drop the rest, or --key-field NAME to store each row as a JSON document";
+/// A time in 1973. Every Unix time in seconds is lower.
+const DEADLINE_MS_MIN: u64 = 100_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Field {
@@ -27,9 +30,10 @@ pub(super) enum Field {
     /// Repeats a `ttl` that JavaScript would round, and takes precedence.
     TtlStr,
     Cf,
+    Deadline,
 }
 
-const NAMES: [(&str, Field); 7] = [
+const NAMES: [(&str, Field); 8] = [
     ("key", Field::Key),
     ("key_hex", Field::KeyHex),
     ("value", Field::Value),
@@ -37,6 +41,7 @@ const NAMES: [(&str, Field); 7] = [
     ("ttl", Field::Ttl),
     ("ttl_str", Field::TtlStr),
     ("cf", Field::Cf),
+    ("deadline_ms", Field::Deadline),
 ];
 
 impl Field {
@@ -80,7 +85,7 @@ impl<'t> Record<'t> {
     }
 
     pub(super) fn into_row(self, options: &ImportOptions, agree: Agree) -> Result<Row, Problem> {
-        let [key, key_hex, value, value_hex, ttl, ttl_str, cf] = self.0;
+        let [key, key_hex, value, value_hex, ttl, ttl_str, cf, deadline] = self.0;
         let missing = |name: &str, chosen: &Option<String>| {
             invalid(match chosen {
                 Some(name) => format!("the field {} is missing or null", excerpt(name)),
@@ -98,6 +103,7 @@ impl<'t> Record<'t> {
             value: bytes("value", value, value_hex, agree)?
                 .ok_or_else(|| missing("value", &options.value_field))?,
             ttl: ttl_str.or(ttl).map_or(Ok(Duration::ZERO), |ttl| seconds(&ttl))?,
+            deadline_ms: deadline.map_or(Ok(0), |it| deadline_ms(&it))?,
             family: cf.map(family).transpose()?,
             deleted: false,
         })
@@ -155,4 +161,12 @@ fn seconds(text: &str) -> Result<Duration, Problem> {
         invalid(format!("ttl {} is not a whole number of seconds in plain digits", excerpt(text)))
     };
     whole.parse().map(Duration::from_secs).map_err(why)
+}
+
+/// A time in seconds would be long past, so that the import would delete the key.
+fn deadline_ms(text: &str) -> Result<u64, Problem> {
+    let is_valid = |ms: &u64| *ms >= DEADLINE_MS_MIN && Expiry::At(*ms).checked().is_ok();
+    text.parse().ok().filter(is_valid).ok_or_else(|| {
+        invalid(format!("deadline_ms {} is not a Unix time in milliseconds", excerpt(text)))
+    })
 }

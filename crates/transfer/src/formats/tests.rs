@@ -660,3 +660,29 @@ fn a_spreadsheet_may_keep_or_drop_the_apostrophe() {
         }
     }
 }
+
+#[test]
+fn a_deadline_is_kept_or_the_format_refuses_it() {
+    let rows = [row("a", ""), Row { deadline_ms: 1_800_000_000_123, ..row("k", "") }];
+    let written = |format, deadlines| {
+        let options = ExportOptions { format: Some(format), deadlines, ..ExportOptions::default() };
+        let mut writer = Writer::new(Vec::new(), &options, Api::Txn)?;
+        rows.iter().try_for_each(|row| writer.write(row))?;
+        writer.finish().map(|bytes| String::from_utf8(bytes).unwrap())
+    };
+    let json = written(FileFormat::Jsonl, false).unwrap();
+    let expected = r#"{"key":"a","value":""} {"key":"k","value":"","deadline_ms":1800000000123} "#;
+    assert_eq!(json.replace('\n', " "), expected);
+    for format in [FileFormat::Jsonl, FileFormat::Json, FileFormat::Csv, FileFormat::Tsv] {
+        assert_eq!(read(written(format, true).unwrap(), "").unwrap(), rows, "{format:?}");
+    }
+    for (format, deadlines) in [(FileFormat::Csv, false), (FileFormat::Etcd, true)] {
+        let error = written(format, deadlines).unwrap_err().to_string();
+        assert!(error.starts_with("row 2 has a deadline"), "{error}");
+    }
+    for deadline in ["0", "1800000000", "-1", "1.8e12", "18446744073709551615"] {
+        let why =
+            read(format!(r#"{{"key":"k","value":"","deadline_ms":{deadline}}}"#), "").unwrap_err();
+        assert!(why.contains("not a Unix time in milliseconds"), "{why}");
+    }
+}

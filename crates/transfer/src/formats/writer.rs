@@ -25,6 +25,8 @@ pub(crate) struct Writer<W> {
     for_spreadsheet: bool,
     /// Only a table of raw keys has the columns `ttl` and `cf`.
     is_raw: bool,
+    /// A table of transactional keys has the column `deadline_ms`.
+    has_deadlines: bool,
     rows: u64,
     disarmed: Changed,
     emptied: Changed,
@@ -66,6 +68,7 @@ impl<W: Write> Writer<W> {
             documents: options.documents,
             for_spreadsheet: options.spreadsheet,
             is_raw: api != Api::Txn,
+            has_deadlines: options.deadlines,
             rows: 0,
             disarmed: Changed::default(),
             emptied: Changed::default(),
@@ -77,9 +80,15 @@ impl<W: Write> Writer<W> {
             FileFormat::Jsonl => {}
             FileFormat::Json => writer.out.write_all(b"[")?,
             FileFormat::Etcd => writer.out.write_all(br#"{"kvs":["#)?,
-            FileFormat::Csv | FileFormat::Tsv => {
-                writer.cells(["key", "value", "key_hex", "value_hex", "ttl", "cf"])?
-            }
+            FileFormat::Csv | FileFormat::Tsv => writer.cells([
+                "key",
+                "value",
+                "key_hex",
+                "value_hex",
+                "ttl",
+                "cf",
+                "deadline_ms",
+            ])?,
         }
         Ok(writer)
     }
@@ -94,11 +103,33 @@ impl<W: Write> Writer<W> {
         match self.format {
             FileFormat::Jsonl => self.object(row, ttl, cf).and_then(|()| self.out.write_all(b"\n")),
             FileFormat::Json => self.object(row, ttl, cf),
+            FileFormat::Csv | FileFormat::Tsv if row.deadline_ms != 0 && !self.has_deadlines => {
+                let why = format!(
+                    "row {} has a deadline, for which a table needs --deadlines",
+                    self.rows
+                );
+                Err(Error::new(ErrorKind::InvalidData, why))
+            }
             FileFormat::Csv | FileFormat::Tsv => {
                 let ((key, key_hex), (value, value_hex)) =
                     (self.cell(&row.key, &row.key), self.cell(&row.key, &row.value));
                 let ttl = ttl.map(|seconds| seconds.to_string()).unwrap_or_default();
-                self.cells([&key, &value, &key_hex, &value_hex, &ttl, cf.unwrap_or_default()])
+                let deadline = Some(row.deadline_ms).filter(|ms| *ms != 0);
+                let deadline = deadline.map(|ms| ms.to_string()).unwrap_or_default();
+                self.cells([
+                    &key,
+                    &value,
+                    &key_hex,
+                    &value_hex,
+                    &ttl,
+                    cf.unwrap_or_default(),
+                    &deadline,
+                ])
+            }
+            FileFormat::Etcd if row.deadline_ms != 0 => {
+                let why =
+                    format!("row {} has a deadline, which etcd's format cannot hold", self.rows);
+                Err(Error::new(ErrorKind::InvalidData, why))
             }
             FileFormat::Etcd if ttl.is_some() || cf.is_some() => {
                 let why =
@@ -162,6 +193,9 @@ impl<W: Write> Writer<W> {
         if let Some(cf) = cf {
             write!(out, r#","cf":"{cf}""#)?;
         }
+        if row.deadline_ms != 0 {
+            write!(out, r#","deadline_ms":{}"#, row.deadline_ms)?;
+        }
         out.write_all(b"}")
     }
 
@@ -193,12 +227,18 @@ impl<W: Write> Writer<W> {
         )
     }
 
-    fn cells(&mut self, cells: [&str; 6]) -> Result<()> {
-        let (count, separator) = (if self.is_raw { 6 } else { 4 }, self.separator());
-        for cell in &cells[..count - 1] {
-            write!(self.out, "{cell}{separator}")?;
+    fn cells(
+        &mut self,
+        [key, value, key_hex, value_hex, ttl, cf, deadline]: [&str; 7],
+    ) -> Result<()> {
+        let separator = self.separator();
+        write!(self.out, "{key}{separator}{value}{separator}{key_hex}{separator}{value_hex}")?;
+        if self.is_raw {
+            write!(self.out, "{separator}{ttl}{separator}{cf}")?;
+        } else if self.has_deadlines {
+            write!(self.out, "{separator}{deadline}")?;
         }
-        writeln!(self.out, "{}", cells[count - 1])
+        writeln!(self.out)
     }
 }
 

@@ -43,6 +43,9 @@ pub struct Report {
     /// The keys that both clusters have, and their size with the values.
     verified: u64,
     bytes: u64,
+    /// The keys that expire in the source, and not in the target; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lost_deadlines: Option<u64>,
 }
 
 /// A copy that has found its starting point, and has written nothing yet.
@@ -172,7 +175,15 @@ impl<'c> TikvCopy<'c> {
         while let Some(step) = steps.try_next().await? {
             (report.verified, report.bytes) =
                 (report.verified + step.keys, report.bytes + step.bytes);
+            if step.deadlines > 0 {
+                *report.lost_deadlines.get_or_insert(0) += step.deadlines;
+            }
             observer.advance(step.keys, step.bytes);
+        }
+        if let Some(count) = report.lost_deadlines {
+            observer.warn(&format!(
+                "TiKV cannot keep deadlines, so {count} of the copied keys will never expire there"
+            ));
         }
         check_snapshot(source).await?;
         target.client.wait_for_cleanup().await;

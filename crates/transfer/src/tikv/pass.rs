@@ -2,7 +2,7 @@
 //! anywhere, and may be repeated.
 
 use bytes::Bytes;
-use cribwork_types::KeyRange;
+use cribwork_types::{KeyRange, tuple_text};
 use futures::{Stream, TryStreamExt, stream};
 
 use super::side::{Rows, Side, bytes_of};
@@ -32,6 +32,8 @@ pub(super) struct Step {
     pub(super) deleted: u64,
     /// The written keys that the target had with another value or TTL.
     pub(super) changed: u64,
+    /// The keys that have a deadline in the source.
+    pub(super) deadlines: u64,
 }
 
 /// The first key after `rows`.
@@ -66,7 +68,8 @@ async fn step(
     mode: Mode,
 ) -> Result<Step, TransferError> {
     let (keys, bytes) = (wanted.len() as u64, bytes_of(&wanted) as u64);
-    let mut step = Step { next: after(&wanted), keys, bytes, ..Step::default() };
+    let deadlines = wanted.values().filter(|it| it.has_deadline).count() as u64;
+    let mut step = Step { next: after(&wanted), keys, bytes, deadlines, ..Step::default() };
     while !span.is_empty() {
         let found = target.page(&span).await?;
         let Some(next) = after(&found) else { break };
@@ -106,5 +109,6 @@ fn expect_expiring(target: &Side, rows: &Rows, what: &str) -> Result<(), Transfe
 
 fn differs(key: &[u8], what: &str) -> TransferError {
     let hint = "stop the applications that write these keys, and run the command with --replace, which writes only the differences";
-    TransferError::new("CW-TIKV-DIFFERS", format!("the key 0x{} {what}", hex::encode(key)), hint)
+    let key = tuple_text::format(key).unwrap_or_else(|| format!("0x{}", hex::encode(key)));
+    TransferError::new("CW-TIKV-DIFFERS", format!("the key {key} {what}"), hint)
 }

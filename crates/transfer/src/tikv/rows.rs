@@ -13,15 +13,18 @@ pub(super) struct Entry {
     pub(super) value: Bytes,
     /// On the clock of this process.
     pub(super) expires: Option<Duration>,
+    /// A transactional value of Cribwork expires. No copy keeps that.
+    pub(super) has_deadline: bool,
 }
 
 impl Entry {
+    /// True if `other`, in the target, is what a copy of this entry would be.
     pub(super) fn equals(&self, other: &Entry) -> bool {
         let expires_alike = match (self.expires, other.expires) {
             (Some(one), Some(other)) => one.abs_diff(other) <= EXPIRY_TOLERANCE,
             (one, other) => one == other,
         };
-        expires_alike && self.value == other.value
+        expires_alike && !other.has_deadline && self.value == other.value
     }
 
     /// True if the other cluster may lack the key because it has expired there first.
@@ -35,7 +38,11 @@ mod tests {
     use super::*;
 
     fn entry(value: &'static str, expires: Option<u64>) -> Entry {
-        Entry { value: value.into(), expires: expires.map(Duration::from_secs) }
+        Entry {
+            value: value.into(),
+            expires: expires.map(Duration::from_secs),
+            has_deadline: false,
+        }
     }
 
     #[test]
@@ -45,5 +52,11 @@ mod tests {
         for other in [entry("a", None), entry("a", Some(200)), entry("b", Some(100))] {
             assert!(!original.equals(&other) && !other.equals(&original), "{other:?}");
         }
+    }
+
+    #[test]
+    fn a_deadline_is_a_difference_only_in_the_target() {
+        let expiring = Entry { has_deadline: true, ..entry("a", None) };
+        assert!(expiring.equals(&entry("a", None)) && !entry("a", None).equals(&expiring));
     }
 }

@@ -119,7 +119,7 @@ impl Side {
             pairs
                 .into_iter()
                 .flatten()
-                .map(|(key, value)| (key, Entry { value, expires: None }))
+                .map(|(key, value)| (key, Entry { value, expires: None, has_deadline: false }))
                 .collect()
         };
         let Some(raw) = &self.raw else {
@@ -128,7 +128,9 @@ impl Side {
                 None => self.client.timestamp().await?,
             };
             let mut scan = self.client.snapshot(ts).scan_pages(span.clone()).page_rows(limit);
-            return scan.next().await.map(permanent);
+            let mut rows: Rows = permanent(scan.next().await?);
+            rows.iter_mut().for_each(|(key, it)| it.has_deadline = scan.deadline_ms(key) != 0);
+            return Ok(rows);
         };
         let mut scan = raw.scan_pages(span.clone()).page_rows(limit);
         if !self.has_ttls {
@@ -143,7 +145,11 @@ impl Side {
             for (key, value, ttl) in page {
                 rows.insert(
                     key,
-                    Entry { value, expires: (!ttl.is_zero()).then(|| now.saturating_add(ttl)) },
+                    Entry {
+                        value,
+                        expires: (!ttl.is_zero()).then(|| now.saturating_add(ttl)),
+                        has_deadline: false,
+                    },
                 );
             }
         }

@@ -1,6 +1,6 @@
 //! The backup chains of each release, which `tests/upgrade/backups.py` writes.
 
-use cribwork_tests::{run, wait_until};
+use cribwork_tests::{Node, run, wait_until};
 use cribwork_types::KeyRange;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -43,6 +43,17 @@ fn check_point(chain: &[&str], point: &Value) {
             assert_matches(&command(&node, &[kind, "list"]).json(), &json!(items(&point[kind])));
         }
     }
+}
+
+/// `node` is below the level of deadlines, so a restore that has one must not begin.
+pub(super) fn check_deadlines_refused(node: &Node) {
+    let directory = TempDir::new().unwrap();
+    let chain = directory.path().to_str().unwrap();
+    let source = crate::deadlines::cluster();
+    source.run(&["txn", "apply", "put", "held/a", "1", "put", "held/b", "2", "ttl", "1h"]).ok();
+    source.run(&["backup", "create", chain, "--prefix", "held/"]).ok();
+    command(node, &["restore", chain]).fails(1, &["values with deadlines", "hold_features"]);
+    assert_eq!(command(node, &["txn", "scan", "--prefix", "held/"]).json(), json!([]));
 }
 
 fn check_format(format: u64, suffix: &str) {

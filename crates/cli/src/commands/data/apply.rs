@@ -17,16 +17,18 @@ use crate::args::{Apply, Format, spelling};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::{note, print, table, warn};
+use crate::output::shapes::{deadline_text, unix_ms};
+use crate::output::{line, note, plain_key, print, render, table, warn};
 
 /// Limit on the bytes of keys and values that the `get`s return. They are buffered until the commit.
 const READ_BYTES_MAX: usize = 64 << 20;
 
-/// A key to print. Only a one-shot transaction knows its version.
+/// A key to print. Only a one-shot transaction knows its version and its deadline.
 struct Read {
     key: Bytes,
     value: Option<Bytes>,
     version: Option<Timestamp>,
+    deadline_ms: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -35,6 +37,9 @@ struct Applied {
     commit_ts: u64,
     repeated: bool,
     reads: Vec<ReadResult>,
+    /// Of the appended entries, in the order of the operations.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    numbers: Vec<u64>,
 }
 
 /// The JSON of a [`Read`]. The text fields are null if they are not UTF-8; `value_hex` is null if the key is absent.
@@ -45,10 +50,12 @@ struct ReadResult {
     key_hex: String,
     value_hex: Option<String>,
     version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deadline_ms: Option<u64>,
 }
 
 impl ReadResult {
-    fn new(Read { key, value, version }: &Read) -> Self {
+    fn new(Read { key, value, version, deadline_ms }: &Read) -> Self {
         let utf8 = |bytes: &Bytes| std::str::from_utf8(bytes).ok().map(str::to_owned);
         Self {
             key: utf8(key),
@@ -56,6 +63,7 @@ impl ReadResult {
             key_hex: hex::encode(key),
             value_hex: value.as_ref().map(hex::encode),
             version: version.map(Timestamp::get),
+            deadline_ms: *deadline_ms,
         }
     }
 }
@@ -87,12 +95,20 @@ pub(super) async fn apply(context: &Context, apply: Apply) -> Result<(), Failure
     if let Some(basic) = basic.filter(|_| !apply.one_shot && apply.receipt.is_none()) {
         return within(context, Kind::Write, interactive(context, &basic, apply.hex)).await;
     }
-    let one_shot = one_shot::build(&operations, apply.receipt)?;
+    let one_shot =
+        one_shot::build(&operations, one_shot::with_receipt(apply.receipt, apply.receipt_ttl))?;
     within(context, Kind::Write, async {
         let applied = one_shot::run(context, &one_shot, &operations).await?;
-        let read = |it: KeyState| Read { key: it.key, value: it.value, version: Some(it.version) };
+        let read = |it: KeyState| Read {
+            key: it.key,
+            value: it.value,
+            version: Some(it.version),
+            deadline_ms: it.deadline.map(unix_ms),
+        };
         let reads: Vec<_> = applied.keys.into_iter().map(read).collect();
-        report(context, applied.commit_ts, applied.repeated, &reads, apply.hex)
+        let logs = operations.iter().filter_map(Operation::log);
+        let entries: Vec<_> = logs.zip(applied.numbers).collect();
+        report(context, applied.commit_ts, applied.repeated, &reads, &entries, apply.hex)
     })
     .await
 }
@@ -112,7 +128,7 @@ async fn read_at(
             reads.add(operation, snapshot.get(key.clone()).await?)?;
         }
     }
-    report(context, ts, false, &reads.list, hex)
+    report(context, ts, false, &reads.list, &[], hex)
 }
 
 async fn interactive(context: &Context, operations: &[&Basic], hex: bool) -> Result<(), Failure> {
@@ -124,16 +140,23 @@ async fn interactive(context: &Context, operations: &[&Basic], hex: bool) -> Res
         return Err(failure);
     }
     let done = done?;
-    report(context, done.commit_ts, false, &done.value, hex)
+    report(context, done.commit_ts, false, &done.value, &[], hex)
 }
 
+/// `entries` has the log and the number of each append.
 fn report(
     context: &Context,
     commit_ts: Timestamp,
     repeated: bool,
     reads: &[Read],
+    entries: &[(&Bytes, u64)],
     hex: bool,
 ) -> Result<(), Failure> {
+    if !entries.is_empty() && context.global.output == Format::Table {
+        let mut rows = table(["LOG", "NUMBER"]);
+        rows.add_rows(entries.iter().map(|(log, number)| [plain_key(log), number.to_string()]));
+        line(render(&rows).as_bytes())?;
+    }
     if reads.is_empty() && context.global.output == Format::Table {
         if repeated {
             note(&context.global, &format!("an earlier run applied it, at {commit_ts}"));
@@ -145,16 +168,21 @@ fn report(
         commit_ts: commit_ts.get(),
         repeated,
         reads: reads.iter().map(ReadResult::new).collect(),
+        numbers: entries.iter().map(|(_, number)| *number).collect(),
     };
     let show = |value: &Bytes| if hex { hex::encode(value) } else { text(value) };
     print(context.global.output, &applied, |_| {
         let mut rows = match reads.iter().any(|read| read.version.is_some()) {
+            true if reads.iter().any(|read| read.deadline_ms.is_some()) => {
+                table(["KEY", "VALUE", "VERSION", "EXPIRES"])
+            }
             true => table(["KEY", "VALUE", "VERSION"]),
             false => table(["KEY", "VALUE"]),
         };
-        for Read { key, value, version } in reads {
-            let mut row = vec![text(key), value.as_ref().map_or("(absent)".to_owned(), show)];
+        for Read { key, value, version, deadline_ms } in reads {
+            let mut row = vec![plain_key(key), value.as_ref().map_or("(absent)".to_owned(), show)];
             row.extend(version.map(|version| version.to_string()));
+            row.extend(deadline_ms.map(deadline_text));
             rows.add_row(row);
         }
         rows
@@ -171,7 +199,10 @@ async fn run(
     let mut reads = Reads::default();
     for operation in operations {
         match operation {
-            Basic::Put(key, value) => transaction.put(key.clone(), value.clone())?,
+            Basic::Put(key, value, None) => transaction.put(key.clone(), value.clone())?,
+            Basic::Put(key, value, Some(ttl)) => {
+                transaction.put_with_ttl(key.clone(), value.clone(), *ttl)?
+            }
             Basic::Delete(key) => transaction.delete(key.clone())?,
             Basic::Get(key) | Basic::Expect(key, _) => {
                 if let Err(failure) = reads.add(operation, transaction.get(key.clone()).await?) {
@@ -206,7 +237,12 @@ impl Reads {
                     let hint = "nothing was written; read fewer keys, or use `txn export`";
                     return Err(Failure::new(BAD_INPUT, message, hint));
                 }
-                self.list.push(Read { key: key.clone(), value: found, version: None });
+                self.list.push(Read {
+                    key: key.clone(),
+                    value: found,
+                    version: None,
+                    deadline_ms: None,
+                });
                 Ok(())
             }
             _ => Ok(()),

@@ -7,6 +7,7 @@ use cribwork_client::ClientError;
 use cribwork_transfer::{Api, Export, ExportOptions};
 use cribwork_types::KeyRange;
 
+use super::prefix_hint;
 use super::progress::Progress;
 use crate::args::time::Time;
 use crate::context::Context;
@@ -36,10 +37,12 @@ pub(super) async fn export(
             .map_err(|error| Failure::system(&format!("cannot write {name}"), &error))?;
         let read = async {
             match api {
-                Api::Raw(family) => export.read_raw(&client, family, span, &mut progress).await,
+                Api::Raw(family) => {
+                    export.read_raw(&client, family, span.clone(), &mut progress).await
+                }
                 Api::Txn => {
                     let at = context.read_ts(&client, at).await?;
-                    export.read_txn(&client, span, at, &mut progress).await
+                    export.read_txn(&client, span.clone(), at, &mut progress).await
                 }
             }
         };
@@ -66,6 +69,9 @@ pub(super) async fn export(
             Failure { message, ..failure }
         })?;
         note(&context.global, &format!("rows exported: {rows}"));
+        if rows == 0 {
+            prefix_hint::note_tuples(context, &client, api, &span).await;
+        }
         Ok(())
     })
     .await

@@ -5,6 +5,7 @@ use std::path::Path;
 use cribwork_client::{Client, ClientError};
 use cribwork_transfer::ImportOptions;
 use cribwork_types::KeyRange;
+use cribwork_types::tuple_text::Readable;
 
 use super::Api;
 use super::read::Scanner;
@@ -77,7 +78,7 @@ pub(super) async fn of_delete(
     let client = if consent.reviews() { Some(context.connect().await?) } else { None };
     let (what, keys) = describe(context, client.as_ref(), consent, apis, &target.span()).await?;
     match target {
-        Target::Key(key) => plan.delete(format!("key {}", key.escape_ascii()), keys),
+        Target::Key(key) => plan.delete(format!("key {}", Readable(key)), keys),
         Target::Span(_) | Target::All => plan.delete(what, keys),
     }
     Ok(plan)

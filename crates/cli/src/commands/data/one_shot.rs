@@ -1,10 +1,12 @@
 //! The operations of `txn apply` as a one-shot transaction.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{Applied, ClientError, OneShot, Timestamp, Unmet};
 use cribwork_types::RuntimeExt;
+use cribwork_types::tuple_text::Readable;
 
 use super::script::{Basic, Operation};
 use super::write::mismatch;
@@ -20,6 +22,8 @@ enum Role {
     Condition,
     Change,
     Get,
+    /// The key is the prefix of a log, and is not written.
+    Append,
 }
 
 pub(super) fn key_of(operation: &Operation) -> &Bytes {
@@ -32,22 +36,23 @@ fn role_of(operation: &Operation) -> (Role, &Bytes) {
         | Operation::ExpectVersion(key, _)
         | Operation::AtLeast(key, _)
         | Operation::AtMost(key, _) => (Role::Condition, key),
-        Operation::Basic(Basic::Put(key, _) | Basic::Delete(key))
+        Operation::Basic(Basic::Put(key, ..) | Basic::Delete(key))
         | Operation::Add(key, _)
         | Operation::Min(key, _)
         | Operation::Max(key, _) => (Role::Change, key),
         Operation::Basic(Basic::Get(key)) => (Role::Get, key),
+        Operation::Append(log, _) => (Role::Append, log),
+        Operation::Expiring(inner, _) => role_of(inner),
     }
 }
 
-/// Builds the transaction. It tests the state before all changes and returns the state after them, so an order of
+/// Adds `operations` to a transaction. It tests the state before all changes and returns the state after them, so an order of
 /// operations that reads as anything else is refused.
-pub(super) fn build(operations: &[Operation], receipt: Option<Bytes>) -> Result<OneShot, Failure> {
+pub(super) fn build(operations: &[Operation], mut one_shot: OneShot) -> Result<OneShot, Failure> {
     let (mut changed, mut read) = (HashSet::new(), HashSet::new());
-    let mut one_shot = receipt.into_iter().fold(OneShot::new(), OneShot::receipt);
     for operation in operations {
         let (role, key) = role_of(operation);
-        let misplaced = |what| Failure::usage(format!("key {} {what}", key.escape_ascii()), ORDER);
+        let misplaced = |what| Failure::usage(format!("key {} {what}", Readable(key)), ORDER);
         match role {
             Role::Condition if changed.contains(key) => {
                 return Err(misplaced("has a condition after a change"));
@@ -55,28 +60,41 @@ pub(super) fn build(operations: &[Operation], receipt: Option<Bytes>) -> Result<
             Role::Change if read.contains(key) => {
                 return Err(misplaced("has a change after a get"));
             }
-            Role::Condition => {}
+            Role::Condition | Role::Append => {}
             Role::Change => _ = changed.insert(key),
             Role::Get => _ = read.insert(key),
         }
-        let key = key.clone();
-        one_shot = match operation {
-            Operation::Basic(Basic::Put(_, value)) => one_shot.put(key, value.clone()),
-            Operation::Basic(Basic::Delete(_)) => one_shot.delete(key),
-            Operation::Basic(Basic::Get(_)) => one_shot.get(key),
-            Operation::Basic(Basic::Expect(_, Some(value))) => one_shot.expect(key, value.clone()),
-            Operation::Basic(Basic::Expect(_, None)) => one_shot.expect_absent(key),
-            Operation::ExpectVersion(_, version) => {
-                one_shot.expect_version(key, Timestamp(*version))
-            }
-            Operation::AtLeast(_, bound) => one_shot.expect_at_least(key, *bound),
-            Operation::AtMost(_, bound) => one_shot.expect_at_most(key, *bound),
-            Operation::Add(_, amount) => one_shot.add(key, *amount),
-            Operation::Min(_, number) => one_shot.min(key, *number),
-            Operation::Max(_, number) => one_shot.max(key, *number),
-        };
+        one_shot = add(one_shot, operation);
     }
     Ok(one_shot)
+}
+
+fn add(one_shot: OneShot, operation: &Operation) -> OneShot {
+    let key = key_of(operation);
+    match operation {
+        Operation::Basic(Basic::Put(_, value, None)) => one_shot.put(key, value),
+        Operation::Basic(Basic::Put(_, value, Some(ttl))) => {
+            one_shot.put(key, value).expires_in(*ttl)
+        }
+        Operation::Basic(Basic::Delete(_)) => one_shot.delete(key),
+        Operation::Basic(Basic::Get(_)) => one_shot.get(key),
+        Operation::Basic(Basic::Expect(_, Some(value))) => one_shot.expect(key, value.clone()),
+        Operation::Basic(Basic::Expect(_, None)) => one_shot.expect_absent(key),
+        Operation::ExpectVersion(_, version) => one_shot.expect_version(key, Timestamp(*version)),
+        Operation::AtLeast(_, bound) => one_shot.expect_at_least(key, *bound),
+        Operation::AtMost(_, bound) => one_shot.expect_at_most(key, *bound),
+        Operation::Add(_, amount) => one_shot.add(key, *amount),
+        Operation::Min(_, number) => one_shot.min(key, *number),
+        Operation::Max(_, number) => one_shot.max(key, *number),
+        Operation::Append(_, value) => one_shot.append(key, value),
+        Operation::Expiring(inner, ttl) => add(one_shot, inner).expires_in(*ttl),
+    }
+}
+
+/// A transaction without operations.
+pub(super) fn with_receipt(receipt: Option<Bytes>, ttl: Option<Duration>) -> OneShot {
+    let one_shot = receipt.into_iter().fold(OneShot::new(), OneShot::receipt);
+    ttl.into_iter().fold(one_shot, OneShot::receipt_expires_in)
 }
 
 /// Applies `one_shot`, which was built from `operations`, and waits for its locks to be released.
@@ -114,7 +132,7 @@ fn unmet_failure(unmet: &Unmet, operations: &[Operation]) -> Failure {
     };
     failure.message.push_str(&wanted);
     if *repeated {
-        let key = found.key.escape_ascii();
+        let key = Readable(&found.key);
         failure.message =
             format!("comparison failed for key {key} in an earlier run with this receipt");
         "nothing was written; use a new receipt to try again".clone_into(&mut failure.hint);
@@ -131,7 +149,7 @@ mod tests {
     fn an_order_that_would_mean_something_else_is_refused() {
         let message = |line: &str| {
             let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-            build(&parse_words(&words, false).unwrap(), None).err().map(|it| it.message)
+            build(&parse_words(&words, false).unwrap(), OneShot::new()).err().map(|it| it.message)
         };
         assert_eq!(message("get b at-least a 1 add a -1 absent b max a 3 get a"), None);
         assert_eq!(message("add a 1 at-most a 9").unwrap(), "key a has a condition after a change");

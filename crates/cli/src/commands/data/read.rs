@@ -1,20 +1,21 @@
 //! `get`, `scan`, `ttl` and `locate`.
 
+use std::collections::HashMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{Client, ClientError, KvPair, PagedScan, RawPagedScan};
 use cribwork_types::keyspace::{KeyspaceId, Mode};
-use cribwork_types::{KeyRange, key};
+use cribwork_types::{KeyRange, key, tuple_text};
 use serde::Serialize;
 
-use super::{Api, raw};
+use super::{Api, prefix_hint, raw};
 use crate::args::{Family, Format, Get, Listing, spelling};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
 use crate::output::failure::Failure;
-use crate::output::shapes::{Pair, Range, pairs_table, ranges_table};
+use crate::output::shapes::{Pair, Range, deadline_text, pairs_table, ranges_table, unix_ms};
 use crate::output::{self, as_argument, escaped_lines, line, note, print, print_fields, table};
 
 const ABSENT: &str = "CW-CLI-ABSENT";
@@ -85,6 +86,12 @@ impl Scanner {
             Scanner::Txn(walk) => walk.next().await,
         }
     }
+
+    /// The deadline of a transactional key in the last page.
+    fn deadline_ms(&self, key: &[u8]) -> Option<u64> {
+        let Scanner::Txn(walk) = self else { return None };
+        Some(walk.deadline_ms(key)).filter(|ms| *ms != 0)
+    }
 }
 
 pub(super) async fn get(context: &Context, api: Api, get: Get) -> Result<(), Failure> {
@@ -95,15 +102,24 @@ pub(super) async fn get(context: &Context, api: Api, get: Get) -> Result<(), Fai
     within(context, Kind::Read, async {
         let client = context.connect().await?;
         let found = match api {
-            Api::Raw(family) => raw(&client, family).get(get.key.clone()).await?,
+            Api::Raw(family) => {
+                raw(&client, family).get(get.key.clone()).await?.map(|it| (it, None))
+            }
             Api::Txn => {
                 let ts = context.read_ts(&client, get.listing.snapshot.at).await?;
-                client.snapshot(ts).get(get.key.clone()).await?
+                client.snapshot(ts).get_with_deadline(get.key.clone()).await?
             }
         };
-        let value = found.ok_or_else(|| absent(&get.key))?;
+        let (value, deadline) = found.ok_or_else(|| absent(&get.key))?;
+        let deadline_ms = deadline.map(unix_ms);
+        if let Some(ms) = deadline_ms.filter(|_| context.global.output == Format::Table && !get.raw)
+        {
+            note(&context.global, &format!("the value expires at {}", deadline_text(ms)));
+        }
         match context.global.output {
-            Format::Json => print_fields(Format::Json, &Pair::new((get.key, value))),
+            Format::Json => {
+                print_fields(Format::Json, &Pair::new((get.key, value)).expiring(deadline_ms))
+            }
             Format::Table if get.raw => output::bytes(&value),
             Format::Table if get.listing.hex => line(hex::encode(value).as_bytes()),
             Format::Table if std::io::stdout().is_terminal() => {
@@ -135,51 +151,81 @@ pub(super) async fn scan(
 ) -> Result<(), Failure> {
     let kind = if listing.count { Kind::BulkRead } else { Kind::Read };
     within(context, kind, async {
-        let mut walk = Scanner::new(context, &context.connect().await?, api, span, listing).await?;
-        if listing.count {
-            return count(context, walk).await;
-        }
-        let (limit, mut rows) = (listing.limit.unwrap_or(LIMIT) as usize, Vec::new());
-        // Read one row past the limit to learn whether more keys follow.
-        while rows.len() <= limit
-            && let Some(page) = walk.next().await?
-        {
-            rows.extend(page);
-        }
-        let next = rows.get(limit).map(|(key, _)| as_argument(key));
-        rows.truncate(limit);
-        let has_escapes = context.global.output == Format::Table
-            && !(listing.hex || listing.keys_only)
-            && rows.iter().any(|(key, _)| as_argument(key).as_bytes() != &key[..]);
-        print_rows(context.global.output, rows, listing)?;
-        if has_escapes {
-            let text = "as arguments, some of these keys are written in hexadecimal; --keys-only shows how";
-            note(&context.global, text);
-        }
-        if let Some(next) = next {
-            let text = format!(
-                "the scan stopped at the limit of {limit}; the next key is {next}; \
-                 raise --limit, or use --count or export"
-            );
-            note(&context.global, &text);
+        let client = context.connect().await?;
+        let walk = Scanner::new(context, &client, api, span.clone(), listing).await?;
+        let keys = if listing.count {
+            count(context, walk).await?
+        } else {
+            list(context, walk, listing).await?
+        };
+        if keys == 0 {
+            prefix_hint::note_tuples(context, &client, api, &span).await;
         }
         Ok(())
     })
     .await
 }
 
-async fn count(context: &Context, mut walk: Scanner) -> Result<(), Failure> {
+/// Prints the first rows, and returns their number.
+async fn list(context: &Context, mut walk: Scanner, listing: Listing) -> Result<u64, Failure> {
+    let mut deadlines = HashMap::new();
+    let (limit, mut rows) = (listing.limit.unwrap_or(LIMIT) as usize, Vec::new());
+    // Read one row past the limit to learn whether more keys follow.
+    while rows.len() <= limit
+        && let Some(page) = walk.next().await?
+    {
+        deadlines
+            .extend(page.iter().filter_map(|(key, _)| Some((key.clone(), walk.deadline_ms(key)?))));
+        rows.extend(page);
+    }
+    let next = rows.get(limit).map(|(key, _)| as_typed(key));
+    rows.truncate(limit);
+    let has_escapes = context.global.output == Format::Table
+        && !(listing.hex || listing.keys_only)
+        && rows.iter().any(|(key, _)| {
+            tuple_text::format(key).is_none() && as_argument(key).as_bytes() != &key[..]
+        });
+    let count = rows.len() as u64;
+    print_rows(context.global.output, rows, &deadlines, listing)?;
+    if has_escapes {
+        let text =
+            "as arguments, some of these keys are written in hexadecimal; --keys-only shows how";
+        note(&context.global, text);
+    }
+    if let Some(next) = next {
+        let text = format!(
+            "the scan stopped at the limit of {limit}; the next key is {next}; \
+                 raise --limit, or use --count or export"
+        );
+        note(&context.global, &text);
+    }
+    Ok(count)
+}
+
+/// A key as a person would type it.
+fn as_typed(key: &[u8]) -> String {
+    tuple_text::format(key).unwrap_or_else(|| as_argument(key))
+}
+
+/// Prints the number of keys, and returns it.
+async fn count(context: &Context, mut walk: Scanner) -> Result<u64, Failure> {
     let mut count = 0;
     while let Some(page) = walk.next().await? {
         count += page.len() as u64;
     }
     match context.global.output {
-        Format::Json => print_fields(Format::Json, &Count { count }),
-        Format::Table => line(count.to_string().as_bytes()),
+        Format::Json => print_fields(Format::Json, &Count { count })?,
+        Format::Table => line(count.to_string().as_bytes())?,
     }
+    Ok(count)
 }
 
-fn print_rows(format: Format, rows: Vec<KvPair>, listing: Listing) -> Result<(), Failure> {
+fn print_rows(
+    format: Format,
+    rows: Vec<KvPair>,
+    deadlines: &HashMap<Bytes, u64>,
+    listing: Listing,
+) -> Result<(), Failure> {
     let hex_key = |key: &Bytes| format!("0x{}", hex::encode(key));
     match format {
         Format::Json if listing.keys_only => {
@@ -189,16 +235,26 @@ fn print_rows(format: Format, rows: Vec<KvPair>, listing: Listing) -> Result<(),
             });
             print_fields(Format::Json, &keys.collect::<Vec<_>>())
         }
-        // One key per line, in the form that other commands accept.
-        Format::Table if listing.keys_only => rows.iter().try_for_each(|(key, _)| {
-            line(if listing.hex { hex_key(key) } else { as_argument(key) }.as_bytes())
-        }),
+        // One key per line, in the form that other commands accept. A script gets no tuples, whose quotes and spaces
+        // it may not preserve.
+        Format::Table if listing.keys_only => {
+            let spell = if std::io::stdout().is_terminal() { as_typed } else { as_argument };
+            rows.iter().try_for_each(|(key, _)| {
+                line(if listing.hex { hex_key(key) } else { spell(key) }.as_bytes())
+            })
+        }
         Format::Table if listing.hex => {
             let mut cells = table(["KEY", "VALUE"]);
             cells.add_rows(rows.iter().map(|(key, value)| [hex_key(key), hex::encode(value)]));
             line(output::render(&cells).as_bytes())
         }
-        _ => print(format, &rows.into_iter().map(Pair::new).collect(), pairs_table),
+        _ => {
+            let pair = |row: KvPair| {
+                let deadline_ms = deadlines.get(&row.0).copied();
+                Pair::new(row).expiring(deadline_ms)
+            };
+            print(format, &rows.into_iter().map(pair).collect(), pairs_table)
+        }
     }
 }
 
@@ -233,7 +289,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 fn absent(key: &[u8]) -> Failure {
-    let message = format!("key {} does not exist", key.escape_ascii());
+    let message = format!("key {} does not exist", tuple_text::Readable(key));
     let hint = "`kv` and `txn` do not see each other's keys; check which one wrote the key";
     Failure::new(ABSENT, message, hint)
 }

@@ -1,11 +1,12 @@
 //! The operations of `txn apply`, from its arguments or a script.
 
 use std::io::Read;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::input::{self, BAD_INPUT, LINE_BYTES_MAX, Lines};
-use crate::args::parse;
+use crate::args::{parse, txn_ttl};
 use crate::output::failure::Failure;
 
 /// Limits on the number of operations in one transaction, and on the total size of their lines.
@@ -13,12 +14,13 @@ const OPERATIONS_MAX: usize = 100_000;
 const SCRIPT_BYTES_MAX: usize = 64 << 20;
 pub(super) const SYNTAX: &str = "nothing was written; the operations are: put KEY VALUE, delete KEY, \
                                  get KEY, expect KEY VALUE, absent KEY, expect-version KEY VERSION, \
-                                 and add, min, max, at-least or at-most with KEY INTEGER";
+                                 append LOG VALUE, and add, min, max, at-least or at-most with KEY INTEGER";
 
 /// An operation that every kind of transaction has.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Basic {
-    Put(Bytes, Bytes),
+    /// With the time to live.
+    Put(Bytes, Bytes, Option<Duration>),
     Delete(Bytes),
     Get(Bytes),
     /// The key must have this value, or be absent.
@@ -35,12 +37,37 @@ pub(super) enum Operation {
     Add(Bytes, i64),
     Min(Bytes, i64),
     Max(Bytes, i64),
+    /// With the prefix of the log.
+    Append(Bytes, Bytes),
+    /// One of the last four, with a time to live.
+    Expiring(Box<Operation>, Duration),
 }
 
 impl Operation {
     pub(super) fn basic(&self) -> Option<&Basic> {
         match self {
             Self::Basic(basic) => Some(basic),
+            _ => None,
+        }
+    }
+
+    /// The prefix of the log that it appends to.
+    pub(super) fn log(&self) -> Option<&Bytes> {
+        match self {
+            Self::Append(log, _) => Some(log),
+            Self::Expiring(inner, _) => inner.log(),
+            _ => None,
+        }
+    }
+
+    fn expiring(self, ttl: Duration) -> Option<Self> {
+        match self {
+            Self::Basic(Basic::Put(key, value, None)) => {
+                Some(Self::Basic(Basic::Put(key, value, Some(ttl))))
+            }
+            Self::Add(..) | Self::Min(..) | Self::Max(..) | Self::Append(..) => {
+                Some(Self::Expiring(Box::new(self), ttl))
+            }
             _ => None,
         }
     }
@@ -90,7 +117,7 @@ pub(super) fn parse_words(mut words: &[String], hex: bool) -> Result<Vec<Operati
         let version = |word: &String| word.parse::<u64>().map_err(|_| is_not(word, "a version"));
         let basic = Operation::Basic;
         let (operation, rest) = match (name.as_str(), arguments) {
-            ("put", [k, v, rest @ ..]) => (basic(Basic::Put(key(k)?, value(v)?)), rest),
+            ("put", [k, v, rest @ ..]) => (basic(Basic::Put(key(k)?, value(v)?, None)), rest),
             ("expect", [k, v, rest @ ..]) => (basic(Basic::Expect(key(k)?, Some(value(v)?))), rest),
             ("delete" | "del", [k, rest @ ..]) => (basic(Basic::Delete(key(k)?)), rest),
             ("get", [k, rest @ ..]) => (basic(Basic::Get(key(k)?)), rest),
@@ -103,6 +130,21 @@ pub(super) fn parse_words(mut words: &[String], hex: bool) -> Result<Vec<Operati
             ("add", [k, n, rest @ ..]) => (Operation::Add(key(k)?, integer(n)?), rest),
             ("min", [k, n, rest @ ..]) => (Operation::Min(key(k)?, integer(n)?), rest),
             ("max", [k, n, rest @ ..]) => (Operation::Max(key(k)?, integer(n)?), rest),
+            ("append", [log, v, rest @ ..]) => {
+                let log = parse::log(log).map_err(|why| format!("invalid log: {why}"))?;
+                (Operation::Append(log, value(v)?), rest)
+            }
+            ("ttl", [ttl, rest @ ..]) => {
+                let ttl = txn_ttl(ttl).map_err(|why| format!("invalid ttl: {why}"))?;
+                let expiring = operations.pop().and_then(|last: Operation| last.expiring(ttl));
+                (
+                    expiring
+                        .ok_or("ttl must follow a put, append, add, min or max, on its line")?,
+                    rest,
+                )
+            }
+            ("append", _) => return Err(format!("{name} takes a log and a value")),
+            ("ttl", _) => return Err(format!("{name} takes a duration")),
             ("put" | "expect", _) => return Err(format!("{name} takes a key and a value")),
             ("delete" | "del" | "get" | "absent", _) => return Err(format!("{name} takes a key")),
             ("expect-version", _) => return Err(format!("{name} takes a key and a version")),
@@ -130,7 +172,7 @@ mod tests {
         let script = "# moves a\r\nexpect a ''\r\n\r\nput 0x00 'two words' # note\ndel a\nabsent b";
         let expected = [
             Basic::Expect("a".into(), Some("".into())),
-            Basic::Put("\0".into(), "two words".into()),
+            Basic::Put("\0".into(), "two words".into(), None),
             Basic::Delete("a".into()),
             Basic::Expect("b".into(), None),
         ];
@@ -143,6 +185,9 @@ mod tests {
             ("get a\nput b", "line 2: put takes a key and a value"),
             ("\n\nput b 'c", "line 3: unclosed quote"),
             ("put a 1 # first\rput b 2\r", "line 1: a line ends with CR alone"),
+            ("put a 1\nttl 5s", "line 2: ttl must follow"),
+            ("add a 1 ttl 5s ttl 6s", "line 1: ttl must follow"),
+            ("put a 1 ttl 0", "line 1: invalid ttl"),
             ("add a", "line 1: add takes a key and an integer"),
             ("at-least a 1.5", "line 1: at-least: \"1.5\" is not an integer"),
             ("add a 9223372036854775808", "line 1: add: \"9223372036854775808\" is not"),

@@ -2,7 +2,7 @@
 
 use cribwork_client::{Client, ClientError};
 use cribwork_console::shapes::{TxnReport, TxnScan, seconds};
-use cribwork_types::{KeyRange, Timestamp};
+use cribwork_types::{KeyRange, Timestamp, tuple_text};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::args::{Format, Show};
@@ -17,9 +17,9 @@ fn text(report: &TxnReport<u64>) -> String {
         verdict.clone(),
         format!("keys: {locked} locked, {committed} committed, {rolled_back} rolled back"),
     ];
-    let name = |key: &Option<String>, hex: &str| match key {
-        Some(key) => key.clone(),
-        None => format!("0x{hex}"),
+    let name = |key: &Option<String>, hex: &str| {
+        let spelled = hex::decode(hex).ok().and_then(|key| tuple_text::spelled(&key));
+        spelled.or_else(|| key.clone()).unwrap_or_else(|| format!("0x{hex}"))
     };
     if !report.locks.is_empty() {
         let mut rows =
@@ -28,7 +28,7 @@ fn text(report: &TxnReport<u64>) -> String {
             let primary = match (lock.primary_hex == lock.key_hex, lock.async_commit) {
                 (true, true) => format!("this (secondaries: {})", lock.secondaries_hex.len()),
                 (true, false) => "this".to_owned(),
-                (false, _) => format!("0x{}", lock.primary_hex),
+                (false, _) => name(&None, &lock.primary_hex),
             };
             rows.add_row(vec![
                 name(&lock.key, &lock.key_hex),

@@ -6,10 +6,11 @@ use bytes::Bytes;
 use cribwork_client::{
     Client, ClientError, Isolation, TransactOptions, Transacted, Transaction, TransactionOptions,
 };
+use cribwork_types::tuple_text::Readable;
 use cribwork_types::{KeyRange, RuntimeExt};
 
 use super::span::Target;
-use super::{Api, input, loss, raw};
+use super::{Api, input, loss, prefix_hint, raw};
 use crate::args::{Cas, Consent, Family, Format, Put};
 use crate::context::Context;
 use crate::context::deadline::{Kind, within};
@@ -39,7 +40,12 @@ pub(super) async fn put(
             }
             Api::Txn => {
                 let (key, value) = (&key, &value);
-                let put = |txn: Transaction| async move { txn.put(key.clone(), value.clone()) };
+                let put = |txn: Transaction| async move {
+                    match ttl {
+                        Some(ttl) => txn.put_with_ttl(key.clone(), value.clone(), ttl),
+                        None => txn.put(key.clone(), value.clone()),
+                    }
+                };
                 transact(context, &client, Isolation::Snapshot, put).await?;
             }
         }
@@ -62,6 +68,9 @@ pub(super) async fn delete(
     let (span, mut has_started) = (target.span(), false);
     let work = async {
         let client = context.connect().await?;
+        if let Target::Span(span) = &target {
+            prefix_hint::note_tuples(context, &client, api, span).await;
+        }
         for api in &apis {
             match *api {
                 Api::Raw(family) => {
@@ -149,7 +158,7 @@ pub(super) fn mismatch(key: &[u8], found: Option<&Bytes>) -> Failure {
         }
         Some(value) => format!("has the value \"{}\"", value.escape_ascii()),
     };
-    let message = format!("comparison failed: key {} {state}", key.escape_ascii());
+    let message = format!("comparison failed: key {} {state}", Readable(key));
     Failure::new("CW-CLI-MISMATCH", message, "nothing was written; check the key's current value")
 }
 
@@ -186,7 +195,7 @@ where
 }
 
 /// Prints an acknowledgement in JSON mode, where scripts expect a document, and nothing otherwise.
-fn acknowledge(context: &Context) -> Result<(), Failure> {
+pub(super) fn acknowledge(context: &Context) -> Result<(), Failure> {
     match context.global.output {
         Format::Table => Ok(()),
         Format::Json => print_fields(Format::Json, &Acknowledged { acknowledged: true }),

@@ -222,12 +222,12 @@ async fn forward(
         _ => next(context, &mut feed).await?,
     };
     while !reaches(&event, until) {
-        if !printer.print(event, history_id(&feed)).await {
+        if !printer.print(event, feed.deadline_ms(), history_id(&feed)).await {
             return Ok(());
         }
         event = next(context, &mut feed).await?;
     }
-    printer.print(FeedEvent::Checkpoint(until), history_id(&feed)).await;
+    printer.print(FeedEvent::Checkpoint(until), None, history_id(&feed)).await;
     Ok(())
 }
 

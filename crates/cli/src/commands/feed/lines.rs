@@ -7,7 +7,8 @@ use cribwork_client::feed::{Change, FeedEvent};
 use cribwork_types::ClusterId;
 
 use crate::args::Format;
-use crate::output::escaped;
+use crate::output::shapes::deadline_text;
+use crate::output::{escaped, plain_key};
 
 /// Bytes that are converted to hexadecimal at a time, on the stack.
 const HEX_CHUNK_BYTES: usize = 256;
@@ -19,26 +20,27 @@ pub(super) fn write(
     cluster: ClusterId,
     history_id: u64,
     event: &FeedEvent,
+    deadline_ms: Option<u64>,
 ) -> Result<()> {
     let position = |ts| match history_id {
         0 => format!("{ts}@{cluster}"),
         id => format!("{ts}@{cluster}.{id}"),
     };
     match (format, event) {
-        (Format::Json, FeedEvent::Change(change)) => change_as_json(out, change),
+        (Format::Json, FeedEvent::Change(change)) => change_as_json(out, change, deadline_ms),
         (Format::Json, FeedEvent::Checkpoint(ts)) => {
             // Released clients read `position`, and accept no history in it.
             write!(out, r#"{{"checkpoint":{ts},"checkpoint_str":"{ts}","#)?;
             writeln!(out, r#""position":"{ts}@{cluster}","history_position":"{}"}}"#, position(*ts))
         }
-        (Format::Table, FeedEvent::Change(change)) => change_as_text(out, change),
+        (Format::Table, FeedEvent::Change(change)) => change_as_text(out, change, deadline_ms),
         (Format::Table, FeedEvent::Checkpoint(ts)) => {
             writeln!(out, "{ts}\tcheckpoint\t{}\t{}", format_time(*ts), position(*ts))
         }
     }
 }
 
-fn change_as_json(out: &mut impl Write, change: &Change) -> Result<()> {
+fn change_as_json(out: &mut impl Write, change: &Change, deadline_ms: Option<u64>) -> Result<()> {
     let Change { key, value, start_ts, commit_ts, last } = change;
     out.write_all(br#"{"key":"#)?;
     serde_json::to_writer(&mut *out, &std::str::from_utf8(key).ok())?;
@@ -56,7 +58,11 @@ fn change_as_json(out: &mut impl Write, change: &Change) -> Result<()> {
     }
     let deleted = value.is_none();
     write!(out, r#","deleted":{deleted},"start_ts":{start_ts},"start_ts_str":"{start_ts}""#)?;
-    writeln!(out, r#","commit_ts":{commit_ts},"commit_ts_str":"{commit_ts}","last":{last}}}"#)
+    write!(out, r#","commit_ts":{commit_ts},"commit_ts_str":"{commit_ts}","last":{last}"#)?;
+    if let Some(deadline_ms) = deadline_ms {
+        write!(out, r#","deadline_ms":{deadline_ms}"#)?;
+    }
+    out.write_all(b"}\n")
 }
 
 fn quoted_hex(out: &mut impl Write, bytes: &[u8]) -> Result<()> {
@@ -70,13 +76,17 @@ fn quoted_hex(out: &mut impl Write, bytes: &[u8]) -> Result<()> {
     out.write_all(b"\"")
 }
 
-fn change_as_text(out: &mut impl Write, change: &Change) -> Result<()> {
+fn change_as_text(out: &mut impl Write, change: &Change, deadline_ms: Option<u64>) -> Result<()> {
     write!(out, "{}\t{}", change.commit_ts, if change.value.is_some() { "put" } else { "delete" })?;
-    for bytes in std::iter::once(&change.key).chain(&change.value) {
+    write!(out, "\t{}", escaped(&plain_key(&change.key)))?;
+    if let Some(bytes) = &change.value {
         match std::str::from_utf8(bytes) {
             Ok(text) => write!(out, "\t{}", escaped(text))?,
             Err(_) => write!(out, "\t{}", bytes.escape_ascii())?,
         }
+    }
+    if let Some(deadline_ms) = deadline_ms {
+        write!(out, "\texpires {}", deadline_text(deadline_ms))?;
     }
     out.write_all(b"\n")
 }
@@ -96,7 +106,7 @@ mod tests {
 
     fn line(format: Format, event: &FeedEvent) -> String {
         let mut out = Vec::new();
-        write(&mut out, format, ClusterId(9), 3, event).unwrap();
+        write(&mut out, format, ClusterId(9), 3, event, None).unwrap();
         String::from_utf8(out).unwrap().strip_suffix('\n').unwrap().to_owned()
     }
 
@@ -131,7 +141,7 @@ mod tests {
         let checkpoint = FeedEvent::Checkpoint(Timestamp(7));
         assert!(line(Format::Table, &checkpoint).ends_with("\t7@9.3"));
         let mut out = Vec::new();
-        write(&mut out, Format::Table, ClusterId(9), 0, &checkpoint).unwrap();
+        write(&mut out, Format::Table, ClusterId(9), 0, &checkpoint, None).unwrap();
         assert!(out.ends_with(b"\t7@9\n"));
     }
 

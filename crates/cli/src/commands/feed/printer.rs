@@ -25,7 +25,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 const SOCKET_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Batch {
-    events: Vec<FeedEvent>,
+    /// Each with the deadline of its value.
+    events: Vec<(FeedEvent, Option<u64>)>,
     /// That of the last event, which alone can be a checkpoint.
     history_id: u64,
 }
@@ -33,7 +34,7 @@ struct Batch {
 /// The input of the printing thread. Dropping it discards the unsent batch, which has no checkpoint.
 pub(super) struct Printer {
     batches: mpsc::Sender<Batch>,
-    batch: Vec<FeedEvent>,
+    batch: Vec<(FeedEvent, Option<u64>)>,
     batch_bytes: usize,
 }
 
@@ -56,7 +57,12 @@ pub(super) fn start(context: &Context, cluster: ClusterId) -> (Printer, Printed)
 
 impl Printer {
     /// Queues an event, and waits while the queue is full. Returns false if the thread has ended.
-    pub(super) async fn print(&mut self, event: FeedEvent, history_id: u64) -> bool {
+    pub(super) async fn print(
+        &mut self,
+        event: FeedEvent,
+        deadline_ms: Option<u64>,
+        history_id: u64,
+    ) -> bool {
         let ends_batch = match &event {
             FeedEvent::Checkpoint(_) => true,
             FeedEvent::Change(change) => {
@@ -65,7 +71,7 @@ impl Printer {
                 self.batch_bytes >= BATCH_BYTES_MAX
             }
         };
-        self.batch.push(event);
+        self.batch.push((event, deadline_ms));
         if !ends_batch {
             return true;
         }
@@ -119,11 +125,11 @@ async fn write_batches(
     let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, stdout);
     while let Some(Batch { events, history_id }) = queue.recv().await {
-        for event in &events {
-            lines::write(&mut out, format, cluster, history_id, event)?;
+        for (event, deadline_ms) in &events {
+            lines::write(&mut out, format, cluster, history_id, event, *deadline_ms)?;
         }
         out.flush()?;
-        if let Some(FeedEvent::Checkpoint(ts)) = events.last() {
+        if let Some((FeedEvent::Checkpoint(ts), _)) = events.last() {
             flushed.send_replace(Some(*ts));
         }
     }

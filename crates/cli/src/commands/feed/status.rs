@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cribwork_client::feed::FeedStatus;
+use cribwork_types::tuple_text::Readable;
 use cribwork_types::{KeyRange, Timestamp};
 use serde::Serialize;
 
@@ -81,7 +82,9 @@ fn describe(status: &FeedStatus) -> Vec<String> {
         sentences.push("run `cribwork health` to find the cause".to_owned());
     }
     if let Some(blocker) = &status.blocker {
-        let (start_ts, key, range) = (blocker.start_ts, blocker.key.escape_ascii(), blocker.range);
+        let start_ts = blocker.start_ts;
+        let range = blocker.range;
+        let key = Readable(&blocker.key);
         sentences.push(format!(
             "transaction {start_ts}, open for {}, has locked key {key} in range {range} and holds \
              the feed at {}, {} behind",

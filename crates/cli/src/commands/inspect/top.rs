@@ -74,7 +74,8 @@ fn text(top: &Top) -> String {
     let mut keys = table(["KEY", "SPACE", "RANGE", "REQUESTS/S"]);
     for it in &top.busiest.keys {
         let (range, load) = (it.range.to_string(), it.load.to_string());
-        keys.add_row(vec![it.key.clone(), it.space.to_owned(), range, load]);
+        let key = it.key_tuple.as_ref().unwrap_or(&it.key).clone();
+        keys.add_row(vec![key, it.space.to_owned(), range, load]);
     }
     let mut transactions = table(["TRANSACTION", "OWNER", "STATE", "AGE", "LOCKS", "WAITERS"]);
     for it in &top.transactions {

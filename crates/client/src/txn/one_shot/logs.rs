@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_proto::cribwork::steps::{Change, Condition, Step, change, condition};
+use cribwork_types::tuple_text::Readable;
 use cribwork_types::{Timestamp, log_key};
 
 use super::outcome::KeyState;
@@ -34,7 +35,7 @@ pub(super) fn check_unmixed(step: &Step) -> Result<(), ClientError> {
     if [0, step.changes.len() as u64].contains(&appends(step)) {
         return Ok(());
     }
-    let why = format!("the transaction also changes its counter {}", step.key.escape_ascii());
+    let why = format!("the transaction also changes its counter {}", Readable(&step.key));
     Err(ClientError::Invalid { what: "append", why })
 }
 

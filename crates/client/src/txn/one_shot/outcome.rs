@@ -9,6 +9,7 @@ use cribwork_proto::kvrpcpb::{KeyError, LockInfo};
 use cribwork_proto::one_shot::{is_too_new, is_unknown_to_node};
 use cribwork_types::Timestamp;
 use cribwork_types::limits::ONE_SHOT_BYTES_MAX;
+use cribwork_types::tuple_text::Readable;
 
 use crate::ClientError;
 use crate::txn::resolve::key_failure;
@@ -46,7 +47,7 @@ impl Applied {
 
 /// A condition that did not hold. The transaction has made no change, and never will.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("condition {condition} does not hold for key {}", .found.key.escape_ascii())]
+#[error("condition {condition} does not hold for key {}", Readable(&.found.key))]
 #[non_exhaustive]
 pub struct Unmet {
     /// Its index among the conditions, in the order in which they were added. Others may not hold either.
@@ -97,7 +98,7 @@ fn refusal(code: &str, message: String, advice: &str) -> ClientError {
 
 /// The error for a step on `key` that could not be evaluated.
 pub(crate) fn not_evaluated(reason: Reason, key: &[u8]) -> ClientError {
-    let key = key.escape_ascii();
+    let key = Readable(key);
     match reason {
         Reason::NotInteger => refusal(
             "CW-ONESHOT-NOT-INTEGER",

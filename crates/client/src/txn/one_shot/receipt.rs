@@ -10,6 +10,7 @@ use bytes::Bytes;
 use cribwork_proto::cribwork::steps::failure::Reason;
 use cribwork_proto::cribwork::steps::{Change, Step, change};
 use cribwork_types::mutant;
+use cribwork_types::tuple_text::Readable;
 
 use super::attempt::{Failed, OnWait, Verdict};
 use super::logs::Appended;
@@ -73,7 +74,7 @@ fn with_receipt(one_shot: OneShot, key: &Bytes, text: String, ttl_ms: Option<u64
 }
 
 fn bad_receipt(key: &[u8], why: &str) -> ClientError {
-    ClientError::Invalid { what: "receipt", why: format!("key {} {why}", key.escape_ascii()) }
+    ClientError::Invalid { what: "receipt", why: format!("key {} {why}", Readable(key)) }
 }
 
 impl<'w> Plan<'w> {

@@ -7,6 +7,7 @@ use cribwork_proto::keyspace::Scope;
 use cribwork_rpc::feed_error::may_follow;
 use cribwork_types::KeyRange;
 use cribwork_types::feed::{is_chain_cursor, run_of_cursor};
+use cribwork_types::tuple_text;
 use serde_json::{Value, json};
 
 use super::answer::{Answer, Meta, shown};
@@ -46,6 +47,8 @@ pub(super) fn span(it: &KeyRange) -> Value {
         "end": shown(&it.end),
         "start_hex": hex(&it.start),
         "end_hex": hex(&it.end),
+        "start_tuple": tuple_text::format(&it.start),
+        "end_tuple": tuple_text::format(&it.end),
     })
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::answer::{Answer, Meta};
 use crate::api::sources::Cluster;
 use crate::extract::Query;
-use crate::shapes::{Busiest, Id, plain_bound};
+use crate::shapes::{Busiest, Id, plain_bound, tuple_bound};
 use crate::viewer::Viewer;
 
 /// Rows in each list of `load`.
@@ -21,6 +21,7 @@ pub(crate) struct HeatQuery {
 #[derive(Default, Serialize)]
 struct HeatMap<'m> {
     bounds: Vec<String>,
+    bound_tuples: Vec<Option<String>>,
     columns: Vec<Column<'m>>,
 }
 
@@ -51,7 +52,8 @@ fn since(map: &HeatMapResponse, time_ms: u64) -> HeatMap<'_> {
         return HeatMap::default();
     }
     let bounds = map.bounds.iter().map(|it| plain_bound(it, "-inf")).collect();
-    HeatMap { bounds, columns }
+    let bound_tuples = map.bounds.iter().map(|it| tuple_bound(it)).collect();
+    HeatMap { bounds, bound_tuples, columns }
 }
 
 pub(crate) async fn heat_map(cluster: Cluster, Query(query): Query<HeatQuery>) -> Answer {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_client::{Client, ClientError, KvPair};
+use cribwork_types::tuple_text;
 use cribwork_types::{KeyRange, Timestamp};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -76,7 +77,10 @@ pub(crate) async fn value(
 ) -> Answer {
     let ValueQuery { space, key: Key(key), offset } = query;
     if key.is_empty() {
-        return Err(ApiError::invalid("the key is missing", "give it as text, or as 0x and hex"));
+        return Err(ApiError::invalid(
+            "the key is missing",
+            "give it as text, a tuple, or 0x and hex",
+        ));
     }
     granted(&viewer, "/api/v1/keys/value", space.of_rights(), only_key(&key))?;
     let reader = DataReader::open(&cluster, &viewer).await?;
@@ -90,6 +94,7 @@ pub(crate) async fn value(
     let lines: Vec<String> = part.split(|byte| *byte == b'\n').map(shown).collect();
     Meta::new(&cluster).with(json!({
         "key": shown(&key),
+        "key_tuple": tuple_text::format(&key),
         "lines": lines,
         "value_hex": hex(part),
         "value_bytes": value.len(),
@@ -200,6 +205,7 @@ fn pair(key: &[u8], value: &[u8]) -> Value {
     json!({
         "key": shown(key),
         "key_hex": hex(key),
+        "key_tuple": tuple_text::format(key),
         "value": shown(head),
         "value_hex": hex(head),
         "value_bytes": value.len(),

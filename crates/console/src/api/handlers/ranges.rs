@@ -18,7 +18,7 @@ use super::params::{Key, KeySpace, checked_limit};
 use crate::api::sources::{Cluster, Directory, Reading, Selected, Source, Target};
 use crate::error::ApiError;
 use crate::extract::{Path, Query};
-use crate::shapes::{Explanation, Id, Range, plain_bound};
+use crate::shapes::{Explanation, Id, Range, plain_bound, tuple_bound};
 
 const PAGE_DEFAULT: usize = 100;
 const FULL_PAGE_MAX: usize = 1_000;
@@ -88,6 +88,7 @@ struct Page<'r> {
 struct Compact<'r> {
     ids: Vec<Id>,
     starts: Vec<String>,
+    start_tuples: Vec<Option<String>>,
     leaders: Vec<Id>,
     states: Vec<&'r str>,
     sizes: Vec<u64>,
@@ -148,20 +149,26 @@ impl Listing {
     fn row(&self, range: &RangeInfo) -> Extended<Range<Id>> {
         let shared = Range::<Id>::from(range.clone());
         let (start, end) = &shared.plain;
-        let more = json!({ "start": start, "end": end, "load": self.load(range) });
+        let more = json!({
+            "start": start,
+            "end": end,
+            "start_tuple": shared.tuples.0,
+            "end_tuple": shared.tuples.1,
+            "load": self.load(range),
+        });
         Extended { shared, more }
     }
 
     fn compact<'r>(&self, page: &'r [RangeInfo]) -> Compact<'r> {
         let ranges = || page.iter();
-        let start = |range: &RangeInfo| {
-            let mut text = plain_bound(&range.start, "-inf");
+        let cut = |mut text: String| {
             text.truncate(text.floor_char_boundary(COMPACT_START_CHARS_MAX));
             text
         };
         Compact {
             ids: ranges().map(|it| Id(it.id)).collect(),
-            starts: ranges().map(start).collect(),
+            starts: ranges().map(|it| cut(plain_bound(&it.start, "-inf"))).collect(),
+            start_tuples: ranges().map(|it| tuple_bound(&it.start).map(cut)).collect(),
             leaders: ranges().map(|it| Id(it.leader_store)).collect(),
             states: ranges().map(|it| it.state.as_str()).collect(),
             sizes: ranges().map(|it| it.size_bytes).collect(),

@@ -142,7 +142,16 @@ export function Time({ at }: { at: number }): JSX.Element {
   );
 }
 
-export function KeySpan({ start, end }: { start: string; end: string }): JSX.Element {
+interface Bounds {
+  start: string;
+  end: string;
+  start_tuple?: string | null;
+  end_tuple?: string | null;
+}
+
+export function KeySpan(span: Bounds): JSX.Element {
+  const start = span.start_tuple ?? span.start;
+  const end = span.end_tuple ?? span.end;
   return (
     <>
       <code>{start || "-inf"}</code> <span class="muted">to</span> <code>{end || "+inf"}</code>

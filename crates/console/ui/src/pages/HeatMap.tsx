@@ -62,9 +62,12 @@ function drawLabels(pen: Pen, { keys, times }: Heat, grid: Grid): void {
   }
 }
 
-function Cells({ bounds, columns, periodMs, stepMs }: Schemas["HeatMap"] & Scale): JSX.Element {
+function Cells({ bounds, bound_tuples, columns, periodMs, stepMs }: Schemas["HeatMap"] & Scale): JSX.Element {
   const [box, width] = useWidth();
-  const heat = useMemo(() => resample({ bounds, columns }, periodMs, stepMs), [bounds, columns, periodMs, stepMs]);
+  const heat = useMemo(() => {
+    const names = bounds.map((bound, at) => bound_tuples?.[at] ?? bound);
+    return resample({ bounds: names, columns }, periodMs, stepMs);
+  }, [bounds, bound_tuples, columns, periodMs, stepMs]);
   const { grid, draw } = useMemo(() => {
     const left = Math.min(170, Math.round(width / 3));
     const grid = {

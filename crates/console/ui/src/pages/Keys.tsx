@@ -42,11 +42,11 @@ function Pairs({ prefix, space }: { prefix?: string; space?: string }): JSX.Elem
                 (pair) => (
                   <button
                     class="link"
-                    aria-label={`Open ${pair.key}`}
+                    aria-label={`Open ${pair.key_tuple ?? pair.key}`}
                     aria-haspopup="dialog"
                     onClick={() => setOpened(pair.key_hex)}
                   >
-                    <code>{form === "hex" ? pair.key_hex : pair.key}</code>
+                    <code>{form === "hex" ? pair.key_hex : (pair.key_tuple ?? pair.key)}</code>
                   </button>
                 ),
                 "prose",

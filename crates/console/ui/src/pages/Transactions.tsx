@@ -25,7 +25,7 @@ function TransactionKeys({ txn }: { txn: Schemas["Transaction"] }): JSX.Element 
           "Key",
           (row) => (
             <>
-              <code>{row.key}</code>{" "}
+              <code>{row.key_tuple ?? row.key}</code>{" "}
               {"primary_hex" in row && row.primary_hex === row.key_hex && <Badge tone="accent">Primary</Badge>}
             </>
           ),

@@ -39,7 +39,7 @@ export function Busiest(): JSX.Element {
             rows={keys}
             empty="No key stands out."
             columns={[
-              ["Key", (row) => <code>{row.key}</code>, "prose"],
+              ["Key", (row) => <code>{row.key_tuple ?? row.key}</code>, "prose"],
               ["Space", (row) => row.space],
               ["Range", (row) => <RangeLink id={row.range} />],
               ["Requests/s", (row) => count(row.load), "number"],

@@ -78,7 +78,7 @@ function Squares({ ranges, mode }: { ranges: CompactRanges; mode: Mode }): JSX.E
   const describe = (at: number) =>
     [
       `Range ${ids[at] ?? ""}`,
-      `from ${ranges.starts[at] ?? ""}`,
+      `from ${ranges.start_tuples?.[at] ?? ranges.starts[at] ?? ""}`,
       leaderName(ranges.leaders[at]),
       label(ranges.states[at] ?? ""),
       bytes(ranges.sizes[at]),

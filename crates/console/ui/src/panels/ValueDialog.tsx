@@ -39,9 +39,9 @@ export function ValueDialog({
   return (
     <dialog ref={dialog} class="value" aria-label="Value" onClose={onClose}>
       <Panel title="Value" source={source} actions={actions}>
-        {({ key, lines, value_hex, value_bytes, offset, next }) => (
+        {({ key, key_tuple, lines, value_hex, value_bytes, offset, next }) => (
           <>
-            <code>{key}</code>
+            <code>{key_tuple ?? key}</code>
             <pre tabIndex={0}>
               <code>{form === "hex" ? hexDump(value_hex, offset) : (form === "json" && json) || lines.join("\n")}</code>
             </pre>

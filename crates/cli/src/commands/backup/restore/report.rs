@@ -23,6 +23,9 @@ struct Keys {
     raw_backup: u64,
     raw_timestamp: u64,
     txn_rows: u64,
+    /// The transactional keys that were left out because they had expired; absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expired_txn_rows: Option<u64>,
     raw_rows: u64,
     /// `None` in a dry run.
     #[serde(flatten)]
@@ -139,6 +142,7 @@ pub(super) fn print_keys(
         raw_backup: selection.raw.number,
         raw_timestamp: selection.raw.timestamp,
         txn_rows: contents.txn_rows,
+        expired_txn_rows: Some(contents.expired_txn_rows).filter(|rows| *rows > 0),
         raw_rows,
         written,
         namespaces: contents
