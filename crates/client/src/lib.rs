@@ -98,13 +98,13 @@ mod validate;
 
 pub use admin::AdminClient;
 pub use bytes::Bytes;
-#[doc(hidden)]
-pub use channel::{KeyspaceChannel, OwnNode};
 pub use channel::{
     AdminChannel, ChannelError, Command, CommandResponse, Connector, Dial, FeedChannel,
     FollowStream, GrpcConnector, Members, NamespaceChannel, PdChannel, Probed, RangeLocation,
     StoreAddress, StoreChannel, UnaryRequest, UnaryResponse,
 };
+#[doc(hidden)]
+pub use channel::{KeyspaceChannel, OwnNode};
 pub use client::Client;
 #[allow(deprecated, reason = "released names")]
 pub use compat::{

@@ -105,6 +105,11 @@ impl Subscriptions {
         is_new.then_some(named)
     }
 
+    /// How many registrations the client has.
+    pub(crate) fn count(&self) -> usize {
+        self.0.lock().registrations.len()
+    }
+
     /// Ends registrations.
     pub(crate) fn end(&self, ids: &[u64]) {
         let state = &mut *self.0.lock();

@@ -36,6 +36,8 @@ const STAND_BACK_MIN: Duration = Duration::from_millis(40);
 const STAND_BACK_MAX: Duration = Duration::from_secs(1);
 /// A change that precedes the registration has no rank. After so many futile runs, the waiter counts as outranked.
 const FUTILE_RUNS_UNRANKED: u32 = 3;
+/// The mean time between two registrations when many waiters of a client are lost at once.
+const REGISTRATION_INTERVAL: Duration = Duration::from_micros(500);
 /// Timestamps advance in steps, so one that was taken just after a deadline may still be below it.
 const DEADLINE_PAUSE_MIN: Duration = Duration::from_millis(5);
 
@@ -135,6 +137,7 @@ impl Waiting {
                 news = registered.sleep(until.min(runtime.now() + patience), is_decided).await;
                 patience = LOCK_PATIENCE_MAX.min(4 * patience);
             }
+            let crowd = core.subscriptions.count() as u32;
             drop(registered);
             is_outranked |= news.is_outranked;
             if news.has_changed {
@@ -144,7 +147,10 @@ impl Waiting {
                 return Ok(Waited::UnchangedUpTo(self.from));
             }
             if news.is_lost {
-                runtime.sleep(backoff.next(runtime)).await;
+                // All waiters of a store may be lost at once, just when the cluster is busy with a failover.
+                let spread = REGISTRATION_INTERVAL * (runtime.random_u64() as u32 % crowd.max(1));
+                let pause = backoff.next(runtime) + spread;
+                runtime.sleep(pause.min(until.saturating_sub(runtime.now()))).await;
             } else if !locks.is_empty() {
                 Box::pin(self.resolve(core, locks)).await;
             }
