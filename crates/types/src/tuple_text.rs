@@ -12,7 +12,6 @@ mod tests;
 use std::fmt;
 
 pub use self::parser::parse;
-use crate::log_key;
 use crate::text::is_control;
 
 const NULL: u8 = 0x00;
@@ -36,7 +35,7 @@ const DEPTH_MAX: usize = 32;
 
 /// The notation of `key`, if it is a tuple or the counter of a log that a tuple names.
 pub fn format(key: &[u8]) -> Option<String> {
-    let counter = || Some(printer::tuple(log_key::prefix_of_counter(key)?)? + "+0xff");
+    let counter = || Some(printer::tuple(key.strip_suffix(&[0xff])?)? + "+0xff");
     // Some text, and binary numbers with leading zeros, are valid tuples by accident.
     let is_text = std::str::from_utf8(key).is_ok_and(|text| !text.contains(is_control));
     if is_text || key.first() == Some(&NULL) {

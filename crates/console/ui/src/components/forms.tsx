@@ -107,7 +107,11 @@ export function KeySearch({
 }): JSX.Element {
   return (
     <>
-      <Search name={`${name}, as text, tuple or 0x hex`} value={text ?? ""} onSearch={(next) => onSearch(next, space)} />
+      <Search
+        name={`${name}, as text, tuple or 0x hex`}
+        value={text ?? ""}
+        onSearch={(next) => onSearch(next, space)}
+      />
       <Choice
         name="Keyspace"
         options={{ txn: "Transactional", raw: "Raw" }}
