@@ -81,21 +81,22 @@ fn a_wait_vouches_for_no_timestamp_at_which_a_lock_may_still_commit() {
 fn a_value_that_expires_between_the_phases_of_an_addition_counts_as_absent() {
     let f = Fixture::new(&["m"]);
     let client = &mut Client::of(&f.node);
-    for ttl_ms in [100, 400] {
+    // An attempt keeps its locks only during a short wait.
+    for ttl_ms in [5, 10, 20, 30, 50, 70, 100, 150].repeat(3) {
+        let expiring = OneShot::new().put("a", "10").expires_in(Duration::from_millis(ttl_ms));
+        f.node.wait(f.sdk.apply(&expiring)).unwrap().unwrap();
         // The addition waits for this lock after it has seen `a`.
         let request = PrewriteRequest {
             context: client.context("x"),
             mutations: vec![Mutation { key: "x".into(), value: "1".into(), ..Default::default() }],
             primary_lock: "x".into(),
             start_version: client.now(),
-            lock_ttl: 2 * ttl_ms,
+            lock_ttl: ttl_ms,
             ..Default::default()
         };
         f.node.wait(client.tikv.kv_prewrite(request)).unwrap();
-        let expiring = OneShot::new().put("a", "10").expires_in(Duration::from_millis(ttl_ms));
-        f.node.wait(f.sdk.apply(&expiring)).unwrap().unwrap();
         // With a read in a span, its first attempt has two phases.
         f.commit_ts(&f.begin(vec![add("a"), add("x")], vec![span("y", "z")]));
-        assert_eq!(f.get("a").value.unwrap(), "1", "a transaction added to an expired value");
+        assert_eq!(f.get("a").value, Some("1".into()), "a transaction added to an expired value");
     }
 }

@@ -16,6 +16,7 @@ use super::reads;
 use super::record::{Acknowledged, Sent};
 use super::requests::{Drawn, Write, draw_halves};
 use super::stored::{Row, Seen};
+use crate::recorder::now;
 use crate::traffic::one_shot::commits::{self, any_node, draw_patience};
 use crate::traffic::one_shot::unreliable::Process;
 use crate::traffic::one_shot::wire::{self, call_node};
@@ -188,6 +189,8 @@ pub(super) async fn transact(worker: &mut Worker) -> bool {
             write.change = Change::Put(number.to_string().into());
         }
     }
+    // It may commit right above its start timestamp, so its call begins before that.
+    let begun = now().as_nanos() as u64;
     let prepare = async {
         let database = Database::from(worker.client.clone()).with_options(|it| {
             it.transaction = mode.options;
@@ -211,7 +214,7 @@ pub(super) async fn transact(worker: &mut Worker) -> bool {
         (Mode::Pessimistic, Isolation::Snapshot) => "pessimistic transaction",
         (Mode::Pessimistic, Isolation::Serializable) => "pessimistic, serializable transaction",
     };
-    let mut sent = Sent { held, ..Sent::begin(how, drawn) };
+    let mut sent = Sent { held, during: begun..=u64::MAX, ..Sent::begin(how, drawn) };
     match txn.commit().await {
         Ok(commit_ts) => sent.acknowledged.push(Acknowledged {
             commit_ts: commit_ts.get(),
