@@ -21,6 +21,7 @@ use super::harness::TestNode;
 mod applications;
 mod contention;
 mod one_round;
+mod waiting;
 
 struct Fixture {
     sdk: Sdk,
@@ -242,7 +243,7 @@ fn a_request_past_a_limit_changes_nothing() {
     let future = valid.read_ts + (1 << 40);
     let invalid = [
         (with((0..COORDINATED_KEYS_MAX).map(|at| add(at.to_string())).collect()), "10001 changes"),
-        (with(vec![Change { key: "b".into(), action: large }]), "bytes in one key"),
+        (with(vec![Change { key: "b".into(), action: large }; 7]), "bytes in one key"),
         (with(vec![add("b"); 1024]), "changes of one key"),
         (with(vec![add("")]), "key: 0 bytes"),
         (CommitRequest { id: "short".into(), ..valid.clone() }, "needs 16"),
