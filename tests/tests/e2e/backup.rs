@@ -172,7 +172,7 @@ fn a_defective_backup_is_never_reported_as_restored() {
         (&files[0], Some(flipped), "SHA-256"),
         (&manifest, None, "is missing"),
         (&manifest, Some(text.replace("\"number\":1", "\"number\":2").into()), "checksum"),
-        (&manifest, Some(text.replace("\"format\":1", "\"format\":5").into()), "newer"),
+        (&manifest, Some(text.replace("\"format\":1", "\"format\":6").into()), "newer"),
     ] {
         let original = fs::read(path).unwrap();
         content.map_or_else(|| fs::remove_file(path), |content| fs::write(path, content)).unwrap();

@@ -484,6 +484,7 @@ fn five_etcd_members_with_three_replicas_are_healthy_with_a_note() {
         let leader = report(&mut survey, 1);
         leader.ports = vec![PortAccess { namespace: namespace.into(), ..PortAccess::default() }];
         leader.placement.as_mut().unwrap().replication_factor = factor;
+        view(&mut survey).status.placement_stores = (1..=u64::from(factor)).collect();
         let health = judge(&survey);
         assert_eq!((health.verdict, health.warnings.len()), (Verdict::Healthy, 0));
         health.notes.iter().any(|note| note.contains("replication_factor 5"))

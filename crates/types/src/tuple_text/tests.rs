@@ -1,3 +1,5 @@
+//! Tests of the text form of tuple keys.
+
 use proptest::prelude::*;
 
 use super::*;
