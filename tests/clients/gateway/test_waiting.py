@@ -251,7 +251,7 @@ def test_thousands_of_waiters_block_neither_each_other_nor_other_calls(shared: C
 
 
 WAITER = """
-import os, sys, threading, cribwork
+import os, signal, sys, threading, cribwork
 
 def present(tx):
     value = tx.get(sys.argv[2])
@@ -265,6 +265,8 @@ def fork():
         os._exit(0)
     os.waitpid(child, 0)
 
+# A shell starts its background jobs with SIGINT ignored, and their children inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 db = cribwork.Client(sys.argv[1], timeout=60)
 if "fork" in sys.argv:
     threading.Thread(target=fork).start()
