@@ -117,7 +117,7 @@ impl Merged<'_> {
         pieces
     }
 
-    /// False if no transactional value of the state expires. It reads no file, and so may be true in vain.
+    /// False if no transactional value of the state expires. It reads no file, and so may give a false positive.
     pub(crate) fn may_have_deadlines(&self) -> bool {
         self.has_expiring_changes || self.pieces().iter().any(|piece| piece.part.has_deadlines())
     }
