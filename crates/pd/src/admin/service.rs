@@ -103,7 +103,7 @@ impl AdminService {
         };
         let response = {
             let here = || local(self.clone(), query.clone());
-            self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, remote_call).await?
+            self.driver.route_command(was_forwarded, FORWARD_TIMEOUT, here, remote_call).await?
         };
         Ok(Response::new(response))
     }

@@ -136,7 +136,7 @@ impl CursorService {
                     .into_inner())
             })
         };
-        match self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, there).await {
+        match self.driver.route_command(was_forwarded, FORWARD_TIMEOUT, here, there).await {
             // The calls are idempotent, so the client may retry one whose outcome is unknown.
             Err(ServerError::Raft(error @ RaftError::Undetermined { .. })) => {
                 Err(ServerError::from(FeedError::Unavailable(error.to_string())).status())

@@ -52,6 +52,26 @@ impl PlacementDriver {
         self.route_slow(was_forwarded, CALL_TIMEOUT, local, remote).await
     }
 
+    /// Like [`PlacementDriver::route_slow`], for an operator's command. A node that is cut off from the leader refuses
+    /// it at once.
+    pub(crate) async fn route_command<T, L, R>(
+        &self,
+        was_forwarded: bool,
+        limit: Duration,
+        local: L,
+        remote: R,
+    ) -> Result<T, ServerError>
+    where
+        T: Send,
+        L: Fn() -> BoxFuture<Result<T, ServerError>> + Send + Sync,
+        R: Fn(String) -> BoxFuture<Result<T, ServerError>> + Send + Sync,
+    {
+        if !self.leads() && self.inner.contact.is_cut_off(self.parts().runtime.now()) {
+            return Err(ServerError::NotPlacementLeader { leader: None });
+        }
+        self.route_slow(was_forwarded, limit, local, remote).await
+    }
+
     /// Like [`PlacementDriver::route`], for requests that may take the leader up to `limit`.
     pub(crate) async fn route_slow<T, L, R>(
         &self,

@@ -53,7 +53,12 @@ impl PlacementDriver {
             let (driver, request) = (self.clone(), request.clone());
             Box::pin(async move { driver.heartbeat_here(&request).await })
         };
-        self.route(was_forwarded, local, remote).await
+        let response = self.route(was_forwarded, local, remote).await;
+        if !was_forwarded {
+            let has_reached = !response.as_ref().is_err_and(ServerError::is_transient);
+            self.inner.contact.record(has_reached, self.parts().runtime.now());
+        }
+        response
     }
 
     async fn heartbeat_here(

@@ -45,6 +45,7 @@
 
 mod admin_ops;
 mod backups;
+mod contact;
 mod cursor_eviction;
 mod cursor_metrics;
 mod cursor_room;
@@ -167,6 +168,7 @@ struct Inner {
     members: Mutex<Vec<StoreId>>,
     /// The store that last reported being the placement leader; 0 for none.
     reported_leader: AtomicU64,
+    contact: contact::Contact,
     /// The lock waits that were reported to this node while it was the leader.
     waits: DeadlockDetector,
     /// Limits the open calls that report lock waits to a remote leader.
@@ -197,6 +199,7 @@ impl PlacementDriver {
                 wake: Notify::new(),
                 members,
                 reported_leader: AtomicU64::new(0),
+                contact: contact::Contact::default(),
                 waits: DeadlockDetector::default(),
                 wait_calls: Semaphore::new(deadlock::CALLS_MAX),
             }),

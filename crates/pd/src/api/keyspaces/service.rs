@@ -107,7 +107,7 @@ impl KeyspaceService {
             })
         };
         Ok(Response::new(
-            self.driver.route_slow(was_forwarded, FORWARD_TIMEOUT, here, there).await?,
+            self.driver.route_command(was_forwarded, FORWARD_TIMEOUT, here, there).await?,
         ))
     }
 }
