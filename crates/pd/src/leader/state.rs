@@ -271,6 +271,7 @@ impl LeaderState {
 
     /// Adds a record to the history, and drops the oldest one if the history is full.
     pub(super) fn record_history(&mut self, record: HistoryRecord) {
+        tracing::debug!(scheduler = record.decision.scheduler, "{}", record.decision.summary);
         if self.history.len() == HISTORY_MAX {
             self.history.pop_front();
         }
@@ -370,8 +371,12 @@ impl PlacementDriver {
             stored = load(replica.read().await?).await?;
         }
         let is_first = stored.window_ms.is_none();
+        let tso = Tso::recover(stored.window_ms, self.first_ms(&stored, self.time_ms()));
+        let pause_ms = tso.pause_ms(self.time_ms());
+        if pause_ms > 0 {
+            runtime.sleep(Duration::from_millis(pause_ms)).await;
+        }
         let (now, time_ms) = (runtime.now(), self.time_ms());
-        let tso = Tso::recover(stored.window_ms, self.first_ms(&stored, time_ms));
         let (lineage, mut rows) = self.begin_era(&mut stored, tso.floor());
         let tso = Oracle::new(term, tso, now);
         let mut state =

@@ -12,9 +12,11 @@
 use cribwork_types::Timestamp;
 use cribwork_types::mutant;
 
-/// How far ahead a window is persisted, in milliseconds. It is renewed when less than half is left, which costs the
+/// How far ahead of the clock a window is persisted, in milliseconds. It is renewed when less than half is left, which costs the
 /// placement group one write every 1.5 s.
 pub const WINDOW_MS: u64 = 3_000;
+/// The shortest window. An oracle that is ahead of the clock persists no more, because the next one starts at its end.
+const WINDOW_MIN_MS: u64 = 1_000;
 /// The first physical part that does not fit into a timestamp, in Unix milliseconds. It is in the year 4199.
 pub const PHYSICAL_LIMIT_MS: u64 = 1 << (u64::BITS - Timestamp::LOGICAL_BITS);
 /// Up to this offset from the wall clock, which failovers cause, timestamps advance at half speed.
@@ -91,8 +93,24 @@ impl Tso {
     pub fn window_needed(&self, now_wall_ms: u64) -> Option<u64> {
         let from_ms = self.physical_ms.max(fitting(now_wall_ms));
         let left_ms = self.window_ms.saturating_sub(from_ms);
-        let wanted_ms = (from_ms + WINDOW_MS).min(PHYSICAL_LIMIT_MS);
-        (left_ms < WINDOW_MS / 2 && wanted_ms > self.window_ms).then_some(wanted_ms)
+        let ahead_ms = from_ms - fitting(now_wall_ms);
+        // Short windows do not help against a wrong clock.
+        let length_ms = match ahead_ms > HALF_SPEED_AHEAD_MS || mutant!("failovers-add-up") {
+            true => WINDOW_MS,
+            false => WINDOW_MS.saturating_sub(ahead_ms).max(WINDOW_MIN_MS),
+        };
+        let wanted_ms = (from_ms + length_ms).min(PHYSICAL_LIMIT_MS);
+        (left_ms < length_ms / 2 && wanted_ms > self.window_ms).then_some(wanted_ms)
+    }
+
+    /// How long a recovered oracle waits before it serves, so that it is at most [`WINDOW_MS`] ahead of the clock.
+    /// Values would otherwise expire earlier with each failover. Only one that closely follows another needs a pause.
+    #[doc(hidden)]
+    pub fn pause_ms(&self, now_wall_ms: u64) -> u64 {
+        match self.physical_ms.saturating_sub(fitting(now_wall_ms)) {
+            ahead_ms if ahead_ms > HALF_SPEED_AHEAD_MS => 0,
+            ahead_ms => ahead_ms.saturating_sub(WINDOW_MS).min(WINDOW_MIN_MS),
+        }
     }
 
     /// Records that a window up to `upper_ms` (exclusive) is durable on a quorum.
@@ -225,6 +243,26 @@ mod tests {
     }
 
     #[test]
+    fn quick_failovers_put_timestamps_at_most_one_window_ahead() {
+        for term_ms in [1, 100, 700, 2_000, 5_000] {
+            let mut now_ms = NOW;
+            let mut tso = serving(now_ms);
+            for failover in 0..20 {
+                tso = Tso::recover(Some(tso.window_ms()), now_ms);
+                assert!(failover > 0 || tso.pause_ms(now_ms) == 0, "a single failover pauses");
+                now_ms += tso.pause_ms(now_ms);
+                for step_ms in [0, term_ms] {
+                    tso.advance(step_ms, now_ms);
+                    now_ms += step_ms;
+                    tso.window_needed(now_ms).into_iter().for_each(|it| tso.window_persisted(it));
+                    let ahead_ms = tso.take(1, now_ms).unwrap().physical_ms - now_ms;
+                    assert!(ahead_ms <= WINDOW_MS, "failovers have added up to {ahead_ms} ms");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn timestamps_do_not_advance_beyond_the_window() {
         let mut tso = serving(NOW + 60_000);
         tso.advance(u64::MAX, NOW);
@@ -235,7 +273,7 @@ mod tests {
     fn serves_nothing_before_a_window_is_persisted() {
         let mut tso = Tso::recover(Some(NOW), NOW - 500);
         assert_eq!(tso.take(1, NOW - 400), Err(TsoError::WindowExhausted { window_ms: NOW }));
-        assert_eq!(tso.window_needed(NOW - 400), Some(NOW + WINDOW_MS));
+        assert_eq!(tso.window_needed(NOW - 400), Some(NOW - 400 + WINDOW_MS));
         tso.window_persisted(NOW + WINDOW_MS);
         let batch = tso.take(3, NOW - 400).unwrap();
         assert_eq!(batch, Batch { physical_ms: NOW, logical_last: 2, count: 3 });
