@@ -188,6 +188,10 @@ bugs! {
     WindowNotPersisted = "window-not-persisted",
     /// A new placement leader starts timestamps at its clock, not at the end of the persisted window.
     WindowIgnored = "window-ignored",
+    /// The copyset scheduler ignores that its own move changes the copysets.
+    CopysetsAssumedFixed = "copysets-assumed-fixed",
+    /// An oracle that is ahead of the clock persists a whole window, so each failover moves time further ahead.
+    FailoversAddUp = "failovers-add-up",
     /// Timestamps are issued without confirming placement leadership.
     TsoUnproven = "tso-unproven",
     /// Writers of the same key take no latches.

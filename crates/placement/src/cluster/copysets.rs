@@ -47,6 +47,36 @@ pub(crate) struct Copysets {
     shared: Shared,
     /// How many ranges each store may share with a peer.
     limits: BTreeMap<StoreId, u64>,
+    /// The stores that are divided, with their zones, and the size of a copyset.
+    members: Vec<(StoreId, String)>,
+    factor: usize,
+}
+
+/// Some ranges that have the same voters, ordered by id, and the same leader.
+pub(crate) struct Placed {
+    pub(crate) voters: Vec<StoreId>,
+    pub(crate) leader: Option<StoreId>,
+    pub(crate) count: u64,
+}
+
+/// The number of ranges on each set of voters.
+type Counts<'a> = BTreeMap<&'a [StoreId], u64>;
+
+fn count<'a>(placed: impl Iterator<Item = (&'a [StoreId], u64)>) -> (Counts<'a>, Shared) {
+    let (mut counts, mut shared) = (Counts::new(), Shared::default());
+    for (voters, count) in placed.filter(|(_, count)| *count > 0) {
+        *counts.entry(voters).or_default() += count;
+    }
+    counts.iter().for_each(|(voters, count)| shared.add(voters, *count));
+    (counts, shared)
+}
+
+/// Keeps the sets of voters that hold the most ranges as copysets, and groups the other stores.
+fn divide(mut partition: Partition<'_>, counts: Counts<'_>, shared: &Shared) -> Vec<Vec<StoreId>> {
+    let mut used: Vec<(&[StoreId], u64)> = counts.into_iter().collect();
+    used.sort_by_key(|(_, count)| Reverse(*count));
+    used.iter().for_each(|(voters, _)| partition.adopt(voters));
+    partition.complete(|a, b| i128::from(shared.get(a, b)))
 }
 
 impl Copysets {
@@ -68,13 +98,9 @@ impl Copysets {
         if shared_max == 0 || factor == 1 || members.len() < 2 * factor {
             return Self::default();
         }
-        let (mut counts, mut shared) = (BTreeMap::<&[StoreId], u64>::new(), Shared::default());
-        for alike in ranges.layouts() {
-            *counts.entry(alike.layout.voters()).or_default() += alike.len();
-        }
-        counts.iter().for_each(|(voters, count)| shared.add(voters, *count));
+        let (counts, shared) = count(ranges.layouts().map(|it| (it.layout.voters(), it.len())));
         let zones = || members.iter().map(|store| (store.id, store.zone.as_str()));
-        let mut partition = Partition::new(zones(), factor);
+        let partition = Partition::new(zones(), factor);
         let limit = |store: &&StoreView| {
             let even = held(store) * (factor as u64 - 1) / partition.possible_peers(store.id);
             (store.id, shared_max.max(even * EVEN_SHARE_PERCENT / 100))
@@ -82,17 +108,29 @@ impl Copysets {
         let limits = members.iter().map(limit).collect();
         let mut sets = Vec::new();
         if (ranges.len() * factor / members.len()) as u64 <= shared_max {
-            let mut used: Vec<(&[StoreId], u64)> = counts.into_iter().collect();
-            used.sort_by_key(|(_, count)| Reverse(*count));
-            used.iter().for_each(|(voters, _)| partition.adopt(voters));
-            sets = partition.complete(|a, b| i128::from(shared.get(a, b)));
+            sets = divide(partition, counts, &shared);
         }
         if sets.len() < 2 {
             sets.clear();
         }
         let numbered = sets.iter().enumerate();
         let set_of = numbered.flat_map(|(at, set)| set.iter().map(move |it| (*it, at))).collect();
-        Self { sets, set_of, shared, limits }
+        let members = zones().map(|(id, zone)| (id, zone.to_owned())).collect();
+        Self { sets, set_of, shared, limits, members, factor }
+    }
+
+    /// How many followers would be outside their leader's copyset if all ranges were `placed` like this. The copysets
+    /// are those that this placement would give.
+    pub(crate) fn strays(&self, placed: &[Placed]) -> u64 {
+        let (counts, shared) = count(placed.iter().map(|it| (&it.voters[..], it.count)));
+        let zones = self.members.iter().map(|(id, zone)| (*id, zone.as_str()));
+        let sets = divide(Partition::new(zones, self.factor), counts, &shared);
+        let strays_of = |ranges: &Placed| {
+            let set = sets.iter().find(|set| ranges.leader.is_some_and(|it| set.contains(&it)))?;
+            let outside = ranges.voters.iter().filter(|voter| !set.contains(voter));
+            Some(outside.count() as u64 * ranges.count)
+        };
+        placed.iter().filter_map(strays_of).sum()
     }
 
     /// False if the cluster is too small for a choice of peers, or the setting is off.

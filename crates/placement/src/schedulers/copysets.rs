@@ -7,12 +7,14 @@
 //!
 //! **Convergence.** Let `O` be the sum over pairs of stores of the ranges that they share beyond their limit, and `S`
 //! the number of followers outside their leader's copyset. No move fills a pair beyond its limit, so each single move
-//! or swap reduces `O`, or keeps `O` and reduces `S`. No leader moves, so leader balance is not undone either.
+//! or swap reduces `O`, or keeps `O` and reduces `S`. The copysets follow the replicas, so `S` is counted again with
+//! those that the move would give. No leader moves, so leader balance is not undone either.
 
 use std::collections::BTreeMap;
 
-use cribwork_types::StoreId;
+use cribwork_types::{StoreId, mutant};
 
+use crate::cluster::copysets::Placed;
 use crate::cluster::range_table::LayoutRanges;
 use crate::layout::Layout;
 use crate::schedulers::repair;
@@ -26,6 +28,8 @@ pub const COPYSETS: &str = "copysets";
 
 /// How many ranges of a layout, and how many moves between two stores, a pass considers.
 const TRIES_MAX: usize = 8;
+/// For how many moves a pass works out the copysets that they would give.
+const FORECASTS_MAX: usize = 32;
 
 #[derive(Clone, Copy)]
 struct Move<'a> {
@@ -42,13 +46,19 @@ pub(crate) fn schedule(ledger: &ReplicaLedger<'_>) -> Vec<Decision> {
     }
     let spread = Spread::of(ledger);
     let mut tries: BTreeMap<(StoreId, StoreId), usize> = BTreeMap::new();
+    let mut forecasts = 0..FORECASTS_MAX;
+    let mut is_useful = |(there, back): &(Move<'_>, Option<Move<'_>>)| {
+        let moves: Vec<Move<'_>> = [*there].into_iter().chain(*back).collect();
+        moves.iter().any(|it| relieves(ledger, *it))
+            || (forecasts.next().is_some() && leaves_fewer_strays(ledger, &moves))
+    };
     for alike in view.ranges.layouts() {
         for (from, to) in wanted_moves(ledger, alike) {
             let tried = tries.entry((from, to)).or_default();
             for range in ready(ledger, alike).take(TRIES_MAX - *tried) {
                 *tried += 1;
                 let moves = balanced(ledger, &spread, Move { range, from, to });
-                if let Some((there, back)) = moves {
+                if let Some((there, back)) = moves.filter(&mut is_useful) {
                     let first = decision(ledger, there, back.map(|back| back.range));
                     let second = back.map(|back| decision(ledger, back, Some(range)));
                     return [first].into_iter().chain(second).collect();
@@ -57,6 +67,36 @@ pub(crate) fn schedule(ledger: &ReplicaLedger<'_>) -> Vec<Decision> {
         }
     }
     Vec::new()
+}
+
+/// True if the move takes a follower from a store that shares too many ranges with another of its range.
+fn relieves(ledger: &ReplicaLedger<'_>, planned: Move<'_>) -> bool {
+    let layout = Layout::of(&planned.range.descriptor, planned.range.leader);
+    ledger.view.copysets.crowded_peer(planned.from, layout.voters()).is_some()
+}
+
+fn leaves_fewer_strays(ledger: &ReplicaLedger<'_>, moves: &[Move<'_>]) -> bool {
+    let of = |layout: &Layout, count| Placed {
+        voters: layout.voters().to_vec(),
+        leader: layout.leader(),
+        count,
+    };
+    let view = ledger.view;
+    let mut placed: Vec<Placed> = view.ranges.layouts().map(|it| of(it.layout, it.len())).collect();
+    let before = view.copysets.strays(&placed);
+    for Move { range, from, to } in moves {
+        let mut moved = of(&Layout::of(&range.descriptor, range.leader), 1);
+        let is_same = |it: &&mut Placed| {
+            it.count > 0 && it.voters == moved.voters && it.leader == moved.leader
+        };
+        if let Some(alike) = placed.iter_mut().find(is_same) {
+            alike.count -= 1;
+        }
+        moved.voters.retain(|voter| voter != from);
+        moved.voters.insert(moved.voters.partition_point(|voter| voter < to), *to);
+        placed.push(moved);
+    }
+    view.copysets.strays(&placed) < before || mutant!("copysets-assumed-fixed")
 }
 
 fn ready<'b, 'a>(

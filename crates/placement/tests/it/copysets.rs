@@ -227,6 +227,23 @@ fn stores_with_many_replicas_take_more_peers_so_that_repair_stays_parallel() {
 }
 
 #[test]
+fn a_few_ranges_come_to_rest_although_each_move_changes_the_copysets() {
+    let mut numbers = Numbers(3);
+    for _ in 0..1000 {
+        let count = 6 + numbers.below(4);
+        let ranges = 2 + numbers.below(6);
+        let place = |id| {
+            let mut free: Vec<u64> = (1..=count).collect();
+            let on = [(); 3].map(|()| free.swap_remove(numbers.below(free.len() as u64) as usize));
+            range(id, &on, on[0])
+        };
+        let mut model = Model::new(stores(count), (1..=ranges).map(place).collect());
+        let (moves, _) = settle(&mut model);
+        assert!(moves <= 6 * ranges as usize, "{moves} moves for {ranges} ranges");
+    }
+}
+
+#[test]
 fn a_large_cluster_that_is_spread_evenly_stays_as_it_is() {
     let mut model = Model::new(stores(12), at_random(12, 3000));
     model.extra.shared_ranges_max = 0;
