@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cribwork_mvcc::{KeyError, KeySpan, ReadOptions, ReadSpan, RefreshParams, refresh_at};
 use cribwork_proto::kvrpcpb::{self, BatchGetResponse, Poll, Subscription};
+use cribwork_rpc::admission::SenderName;
 use cribwork_types::{FeatureLevel, RuntimeExt, StoreId, Timestamp, mutant};
 use tokio::task::yield_now;
 
@@ -75,7 +76,7 @@ impl Command for WaitRequest {
     async fn run(
         self,
         scheduler: &Arc<Scheduler>,
-        _: &Origin,
+        origin: &Origin,
     ) -> Result<BatchGetResponse, Failure> {
         scheduler.require_level(FeatureLevel::APPLICATIONS, "waiting transactions")?;
         let reads = reads_of(&self.0)?;
@@ -92,6 +93,9 @@ impl Command for WaitRequest {
             spans: spans.iter().map(|span| span.encoded().clone()).collect(),
             futile_runs: waiter.futile_runs,
             led: Led { range: range.id, term, version: range.epoch.version },
+            user: Some(origin.requester.sender.name())
+                .filter(|name| matches!(name, SenderName::User(_)))
+                .cloned(),
         };
         let registered = scheduler.waiters.register(id, new, &*scheduler.runtime);
         let registration =

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use cribwork_mvcc::{Lock, WriteKind, WriteRef};
 use cribwork_proto::kvrpcpb::wake_up::Cause;
 use cribwork_proto::kvrpcpb::{Poll, WakeUp};
+use cribwork_rpc::admission::SenderName;
 use cribwork_types::limits::WAIT_MAX;
 use cribwork_types::{Cf, KeyRange, Mutation, RangeId, Runtime, WriteBatch, key, mutant};
 use parking_lot::Mutex;
@@ -19,6 +20,8 @@ use tokio::sync::Notify;
 
 /// Most memory for all waiters of a store.
 const BYTES_MAX: usize = 128 << 20;
+/// Most memory for those that one user registers itself. A node limits those that it registers for a user.
+const USER_BYTES_MAX: usize = BYTES_MAX / 4;
 /// What a span counts with, besides its bounds.
 const SPAN_BYTES: usize = 512;
 /// A subscription ends if its client sends no poll and registers no waiter for this long.
@@ -47,6 +50,8 @@ pub(crate) struct NewWaiter {
     pub(crate) spans: Vec<KeyRange>,
     pub(crate) futile_runs: u32,
     pub(crate) led: Led,
+    /// `None` for a node, and without logins.
+    pub(crate) user: Option<SenderName>,
 }
 
 impl NewWaiter {
@@ -83,6 +88,7 @@ struct State {
     /// Each span under the prefix that its keys share, by the length of that. A key costs one lookup for each length.
     spans: BTreeMap<usize, HashMap<Bytes, Bucket>>,
     bytes: usize,
+    bytes_by_user: BTreeMap<SenderName, usize>,
     swept_at: Duration,
 }
 
@@ -142,9 +148,30 @@ fn changes_value(row: &Bytes, cause: Cause) -> bool {
 }
 
 impl State {
+    /// Counts the memory of a waiter. `None` if there is no room for it.
+    fn charge(&mut self, wanted: &NewWaiter) -> Option<()> {
+        let bytes = Some(self.bytes + wanted.bytes()).filter(|sum| *sum <= BYTES_MAX)?;
+        if let Some(user) = &wanted.user {
+            let own = self.bytes_by_user.get(user).unwrap_or(&0) + wanted.bytes();
+            self.bytes_by_user.insert(user.clone(), Some(own).filter(|it| *it <= USER_BYTES_MAX)?);
+        }
+        self.bytes = bytes;
+        Some(())
+    }
+
+    fn refund(&mut self, wanted: &NewWaiter) {
+        self.bytes -= wanted.bytes();
+        if let Some((user, own)) =
+            wanted.user.as_ref().and_then(|it| self.bytes_by_user.remove_entry(it))
+            && own > wanted.bytes()
+        {
+            self.bytes_by_user.insert(user, own - wanted.bytes());
+        }
+    }
+
     fn remove(&mut self, id: WaiterId) {
         let Some(Waiter { wanted, .. }) = self.waiters.remove(&id) else { return };
-        self.bytes -= wanted.bytes();
+        self.refund(&wanted);
         for (index, span) in wanted.spans.iter().enumerate() {
             let prefix = shared_prefix(span);
             let Some(buckets) = self.spans.get_mut(&prefix.len()) else { continue };
@@ -227,7 +254,7 @@ impl Waiters {
         let now = runtime.now();
         let token = self.change(|state| {
             state.remove(id);
-            state.bytes = Some(state.bytes + wanted.bytes()).filter(|sum| *sum <= BYTES_MAX)?;
+            state.charge(&wanted)?;
             let subscription =
                 state.subscriptions.entry(id.subscriber).or_insert_with(|| Subscription {
                     token: runtime.random_u64().max(1),
@@ -321,7 +348,7 @@ mod tests {
     fn register(waiters: &Waiters, number: u64, keys: KeyRange, futile_runs: u32) -> u64 {
         let spans = vec![KeySpan::of(&keys).encoded().clone()];
         let id = WaiterId { subscriber: 7, number };
-        let new = NewWaiter { spans, futile_runs, led: LED };
+        let new = NewWaiter { spans, futile_runs, led: LED, user: None };
         waiters.register(id, new, &*TestRuntime::new()).unwrap().keep()
     }
 
@@ -351,6 +378,22 @@ mod tests {
         assert_eq!(commit(&waiters, "zebra", WriteKind::Put), [(3, false)]);
         let state = waiters.state.lock();
         assert!(state.spans.is_empty() && state.bytes == 0);
+    }
+
+    #[tokio::test]
+    async fn one_user_leaves_room_for_the_waiters_of_others() {
+        let (waiters, runtime) = (Waiters::default(), TestRuntime::new());
+        let register = |number, user: &str| {
+            let spans = vec![KeyRange::all(); USER_BYTES_MAX / SPAN_BYTES];
+            let user = Some(SenderName::User(user.to_owned()));
+            let new = NewWaiter { spans, futile_runs: 0, led: LED, user };
+            waiters.register(WaiterId { subscriber: 7, number }, new, &*runtime)
+        };
+        let first = register(1, "greedy").unwrap();
+        assert!(register(2, "greedy").is_none(), "one user takes all memory for waiters");
+        assert!(register(3, "other").is_some());
+        drop(first);
+        assert!(waiters.state.lock().bytes_by_user.is_empty());
     }
 
     #[tokio::test]

@@ -10,8 +10,9 @@ use tonic::Code;
 /// Most waiting calls of a node, and of one user there.
 const WAITERS_MAX: usize = 65_536;
 const USER_WAITERS_MAX: usize = 16_384;
-/// A call counts as one more for each so many bytes that its keys and spans take in memory.
-const WAITER_BYTES: usize = 16 << 10;
+/// A call counts as one more for each so many bytes that its keys and spans take in memory. So one user's calls take
+/// about a quarter of what a store keeps for waiters.
+const WAITER_BYTES: usize = 2 << 10;
 
 /// The waiting calls by user. Without logins, they all count under `None`.
 #[derive(Default)]
