@@ -31,8 +31,9 @@ use crate::routing::subscriptions::{News, Signal, SubscriptionId};
 /// How long a waiter first leaves the holder of a lock to commit, before it looks again. The time then grows.
 const LOCK_PATIENCE_MIN: Duration = Duration::from_millis(2);
 const LOCK_PATIENCE_MAX: Duration = Duration::from_secs(2);
-/// How long an outranked waiter stands back after one futile run. Each further one doubles that.
-const STAND_BACK_MIN: Duration = Duration::from_millis(40);
+/// How long an outranked waiter stands back after one futile run. Each further one multiplies that by the factor.
+const STAND_BACK_MIN: Duration = Duration::from_millis(50);
+const STAND_BACK_FACTOR: u32 = 8;
 const STAND_BACK_MAX: Duration = Duration::from_secs(1);
 /// A change that precedes the registration has no rank. After so many futile runs, the waiter counts as outranked.
 const FUTILE_RUNS_UNRANKED: u32 = 3;
@@ -156,7 +157,8 @@ impl Waiting {
             }
         }
         if is_outranked && self.futile_runs > 0 {
-            let most = STAND_BACK_MAX.min(STAND_BACK_MIN * (1 << (self.futile_runs - 1).min(8)));
+            let factor = STAND_BACK_FACTOR.saturating_pow(self.futile_runs - 1);
+            let most = STAND_BACK_MAX.min(STAND_BACK_MIN.saturating_mul(factor));
             let pause = most / 2 + most * (runtime.random_u64() % 512) as u32 / 1024;
             runtime.sleep(pause.min(until.saturating_sub(runtime.now()))).await;
         }
