@@ -1,5 +1,5 @@
 //! Compiles the C++ files of `src/rocks/`: `properties.cc`, which collects and reads table properties (decision 0067),
-//! `alignment.cc`, which ends table files where ranges end (decision 0069),
+//! `alignment.cc`, which ends table files where ranges end (decision 0069), `background.cc`, which controls compactions,
 //! and `checksum.cc`, which gives RocksDB a CRC-32C that is chosen at run time (decision 0058).
 
 use std::env;
@@ -9,6 +9,7 @@ fn main() {
     // A subclass with RTTI would not link with a RocksDB that lacks it. One without links with either.
     compiler_of("src/rocks/properties.cc").flag("-fno-rtti").compile("cribwork_properties");
     compiler_of("src/rocks/alignment.cc").flag("-fno-rtti").compile("cribwork_alignment");
+    compiler_of("src/rocks/background.cc").flag("-fno-rtti").compile("cribwork_background");
 
     let is_set = |name: &str| {
         println!("cargo::rerun-if-env-changed={name}");

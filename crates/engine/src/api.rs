@@ -150,8 +150,20 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
+    /// The dead values in blob files.
+    #[doc(hidden)]
+    fn blob_garbage(&self) -> BlobGarbage {
+        BlobGarbage::default()
+    }
+
+    /// Ends the compactions that the store has asked for, and makes later ones do nothing. Call it when the store stops.
+    /// Blocks until they have ended.
+    #[doc(hidden)]
+    fn cancel_compactions(&self) {}
+
     /// True if deleted rows take at least a quarter of the space of `range`, and at least 1 MiB. Unless there are too
-    /// few tombstones for that, it reads the live rows to find out, so it may block for seconds.
+    /// few tombstones for that, it reads the live rows to find out, so it may block for seconds. If nearly all bytes of
+    /// `range` are in blob files, tombstones for a twentieth of them are enough.
     ///
     /// # Errors
     /// [`EngineError`] on I/O failure or corruption.
@@ -215,6 +227,16 @@ pub struct DiskSpace {
     pub capacity_bytes: u64,
     /// Bytes that this process may still write.
     pub available_bytes: u64,
+}
+
+/// Deleted and overwritten values that blob files still hold.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BlobGarbage {
+    /// Their size, as far as compactions have found them.
+    pub bytes: u64,
+    /// They take more than the documented share of the files.
+    pub is_over_bound: bool,
 }
 
 /// A consistent view of all column families.

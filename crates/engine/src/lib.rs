@@ -50,7 +50,7 @@ mod watched;
 mod write_back;
 
 #[doc(hidden)]
-pub use api::scan_sizes;
+pub use api::{BlobGarbage, scan_sizes};
 pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, check_keys};
 pub use cache_only::{cache_only, check_disk_read, has_missed_cache};
 pub use data_dir::damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};

@@ -1,6 +1,7 @@
 //! The engine's tunable sizes.
 
 use cribwork_types::Cf;
+use cribwork_types::scale::scaled;
 
 /// How much memory and disk the engine may take. The defaults suit a node with 2 cores and 4 GiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +55,18 @@ impl EngineOptions {
             background_jobs: 2,
             background_bytes_per_s_max: 1 << 30,
             open_files_max: 256,
+        }
+    }
+
+    /// Lowers the memtables and the write-ahead log for the scale model. Table files and levels follow the memtables.
+    #[doc(hidden)]
+    pub fn at_scale(self) -> Self {
+        Self {
+            raft_memtable_bytes: scaled(self.raft_memtable_bytes as u64) as usize,
+            data_memtable_bytes: scaled(self.data_memtable_bytes as u64) as usize,
+            memtables_bytes_max: scaled(self.memtables_bytes_max as u64) as usize,
+            wal_bytes_max: scaled(self.wal_bytes_max),
+            ..self
         }
     }
 

@@ -115,6 +115,14 @@ impl Engine for Watched {
         self.reporter.check(self.engine.maintain_blob_files(is_disk_full))
     }
 
+    fn blob_garbage(&self) -> crate::BlobGarbage {
+        self.engine.blob_garbage()
+    }
+
+    fn cancel_compactions(&self) {
+        self.engine.cancel_compactions();
+    }
+
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
         self.engine.take_deleted_spans(cf)
     }

@@ -78,6 +78,9 @@ impl FeatureLevel {
     /// The level of deadlines in locks and commit records, of logs, and of waiting transactions.
     #[doc(hidden)]
     pub const APPLICATIONS: FeatureLevel = Self::HISTORY;
+    /// The level at which ranges grow beyond 256 MiB. An older placement leader would have them split again.
+    #[doc(hidden)]
+    pub const LARGE_RANGES: FeatureLevel = Self::HISTORY;
     /// The level of this build.
     pub const OWN: FeatureLevel = Self::HISTORY;
 

@@ -37,6 +37,8 @@ mod random;
 pub mod redact;
 pub mod ring;
 mod runtime;
+#[doc(hidden)]
+pub mod scale;
 pub mod seeded;
 mod span_set;
 #[doc(hidden)]

@@ -188,6 +188,16 @@ bugs! {
     WindowNotPersisted = "window-not-persisted",
     /// A new placement leader starts timestamps at its clock, not at the end of the persisted window.
     WindowIgnored = "window-ignored",
+    /// A prewrite takes a span for empty although it has locks.
+    EmptySpanWithLocks = "empty-span-with-locks",
+    /// A prewrite takes a span for empty although it has commit or rollback records.
+    EmptySpanWithRecords = "empty-span-with-records",
+    /// Ranges grow before the feature level allows it.
+    RangesGrowBeforeLevel = "ranges-grow-before-level",
+    /// The limits of ranges shrink while the placement leader has yet to learn their sizes.
+    RangesShrinkUnmeasured = "ranges-shrink-unmeasured",
+    /// The logs of a store may exceed its budget.
+    LogBudgetIgnored = "log-budget-ignored",
     /// The copyset scheduler ignores that its own move changes the copysets.
     CopysetsAssumedFixed = "copysets-assumed-fixed",
     /// An oracle that is ahead of the clock persists a whole window, so each failover moves time further ahead.

@@ -42,7 +42,7 @@ class Partitioner final : public SstPartitioner {
     if (end_.empty() || request.current_user_key->compare(end_) < 0) return kNotRequired;
     FindEnd(*request.current_user_key);
     // Small ranges share a file, or a store with many of them would have too many files.
-    return request.current_output_file_size >= file_bytes_ / 4 ? kRequired : kNotRequired;
+    return request.current_output_file_size + cribwork_separated_bytes >= file_bytes_ / 4 ? kRequired : kNotRequired;
   }
 
   // Alignment is not worth a rewrite of its own.

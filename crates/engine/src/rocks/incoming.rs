@@ -16,6 +16,7 @@ use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 
 use super::alignment::Alignment;
 use super::database::Database;
+use super::separation::Received;
 use crate::EngineError;
 use crate::data_dir::format::{exists, sync_dir};
 use crate::incoming::{Incoming, RangeEnds, missing};
@@ -33,6 +34,7 @@ struct OpenSet {
     file: Option<(Cf, SstFileWriter<'static>)>,
     /// The files begun so far.
     counts: BTreeMap<Cf, u32>,
+    received: Received,
 }
 
 impl OpenSet {
@@ -129,9 +131,9 @@ fn remove_file(path: &Path) -> Result<(), EngineError> {
 
 impl Incoming for RocksIncoming {
     fn append(&self, set: u64, rows: &WriteBatch) -> Result<(), EngineError> {
-        self.database.separation.observe(&self.database, rows);
         // Other sets must not wait for this one's writes.
         let mut open = self.open.lock().remove(&set).unwrap_or_default();
+        self.database.separation.observe(&self.database, rows, Some(&mut open.received));
         for row in &rows.mutations {
             let Mutation::Put { cf, key, value } = row else { continue };
             let has_room = |(of, file): &(Cf, SstFileWriter<'_>)| {

@@ -11,6 +11,8 @@
 //! - `old_files`: rewrites files without table properties.
 //! - `separation`: whether large values go to blob files.
 //! - `blob_gc`: frees the space of dead values in blob files.
+//! - `blob_pressure`: slows writers down that outrun that.
+//! - `background`: cancels compactions, and sets their rate.
 //! - `pressure`: how far flushes and compactions are behind.
 //! - `space`: keeps flushes and compactions within the disk.
 //! - `statistics`: the figures behind the metrics.
@@ -23,8 +25,10 @@
 //! - `mod.rs`: the engine.
 
 mod alignment;
+mod background;
 mod blob_check;
 mod blob_gc;
+mod blob_pressure;
 mod checksum;
 mod cursor;
 mod database;
@@ -46,14 +50,20 @@ mod summaries;
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use cribwork_types::scale::scaled;
 use cribwork_types::{Cf, FeatureLevel, KeyRange, Mutation, WriteBatch};
-use rocksdb::{CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier, WriteOptions};
+use rocksdb::{
+    BottommostLevelCompaction, CompactOptions, DB, FlushOptions, Range, ReadOptions, ReadTier,
+    WriteOptions,
+};
 
 use self::alignment::Alignment;
 use self::blob_check::check_blob_files;
+use self::blob_pressure::BlobPressure;
 use self::cursor::{RocksSnapshot, bound};
 use self::database::Database;
 use self::deletions::Deletions;
@@ -66,7 +76,7 @@ use crate::api::check_keys;
 use crate::data_dir::format::DataDir;
 use crate::incoming::Incoming;
 use crate::{
-    DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, EngineStatistics,
+    BlobGarbage, DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, EngineStatistics,
     KEY_STORED_BYTES_MAX,
 };
 
@@ -78,8 +88,6 @@ const AFTER_ALL_KEYS: &[u8] = &[0xFF; KEY_STORED_BYTES_MAX + 1];
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 /// Garbage below 1/N of a span's size is not worth a compaction either.
 const GARBAGE_PART: u64 = 4;
-/// The same for the blob files of a full disk. Collecting any garbage there could mean copying all values again and again.
-const FULL_DISK_GARBAGE_PART: u64 = 32;
 
 /// A RocksDB store in a data directory.
 ///
@@ -95,6 +103,9 @@ pub struct RocksEngine {
     deletions: Deletions,
     old_files: OldFiles,
     guard: SpaceGuard,
+    blob_pressure: BlobPressure,
+    /// Set by [`Engine::cancel_compactions`].
+    is_cancelled: AtomicBool,
     incoming: Arc<RocksIncoming>,
     _reclaimer: Reclaimer,
 }
@@ -142,6 +153,8 @@ impl RocksEngine {
             deletions: Deletions::in_files(&files),
             old_files: OldFiles::among(&files),
             guard,
+            blob_pressure: BlobPressure::default(),
+            is_cancelled: AtomicBool::new(false),
             incoming: Arc::new(incoming),
             _reclaimer: Reclaimer::start(database.directory()),
             database,
@@ -198,7 +211,31 @@ impl RocksEngine {
         bytes
     }
 
-    /// True if the live rows of `range` take at most `bytes_max`, uncompressed. Reads no more than that.
+    /// The compressed bytes of `range` in table files. Values in blob files do not count.
+    fn table_bytes(&self, cf: Cf, range: &KeyRange) -> u64 {
+        let span = Range::new(&range.start, bound(&range.end).unwrap_or(AFTER_ALL_KEYS));
+        self.database.db.get_approximate_sizes_cf(&self.database.family(cf), &[span]).iter().sum()
+    }
+
+    /// The live values that a pass over blob files may always copy: as much as level 0 holds when it is compacted.
+    fn pass_bytes(&self, cf: Cf) -> u64 {
+        pressure::level0_files(cf).0.saturating_mul(self.options.memtable_bytes(cf) as u64)
+    }
+
+    /// True if `range` has tombstones in the last level that RocksDB would leave there.
+    fn keeps_tombstones(&self, cf: Cf, range: &KeyRange) -> bool {
+        if !options::KEEPING_LAST_LEVEL.contains(&cf) {
+            return false;
+        }
+        let (files, summaries) = summaries::in_range(&self.database, cf, range);
+        files.iter().zip(summaries).any(|(file, summary)| {
+            file.level == options::LAST_LEVEL
+                && summary.point_deletions + summary.range_deletions > 0
+        })
+    }
+
+    /// True if the live rows of `range` take at most `bytes_max`, uncompressed. Reads no more than that, and returns
+    /// false once compactions are cancelled.
     fn are_live_rows_within(
         &self,
         cf: Cf,
@@ -212,7 +249,7 @@ impl RocksEngine {
         let mut live = 0;
         while let Some((key, value)) = rows.item() {
             live += (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
-            if live > bytes_max {
+            if live > bytes_max || self.is_cancelled.load(Ordering::Relaxed) {
                 return Ok(false);
             }
             rows.next();
@@ -238,8 +275,15 @@ impl RocksEngine {
         let mut options = CompactOptions::default();
         // Let automatic compactions run concurrently.
         options.set_exclusive_manual_compaction(false);
+        if self.keeps_tombstones(cf, range) {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
         let (family, end) = (self.database.family(cf), bound(&range.end));
         self.database.db.compact_range_cf_opt(&family, Some(&range.start[..]), end, &options);
+        // A snapshot still sees the deleted rows, or their tombstones were only moved.
+        if self.keeps_tombstones(cf, range) {
+            self.deletions.add(cf, &range.start, range.end.clone());
+        }
         Ok(())
     }
 }
@@ -267,7 +311,7 @@ impl Engine for RocksEngine {
         if batch.is_empty() {
             return Ok(());
         }
-        self.database.separation.observe(&self.database, batch);
+        self.database.separation.observe(&self.database, batch, None);
         let deletes_ranges =
             batch.mutations.iter().any(|one| matches!(one, Mutation::DeleteRange { .. }));
         let options = &self.write_options[usize::from(deletes_ranges)];
@@ -304,11 +348,7 @@ impl Engine for RocksEngine {
         {
             return sizes.total().bytes;
         }
-        let end = bound(&range.end).unwrap_or(AFTER_ALL_KEYS);
-        let family = self.database.family(cf);
-        let in_files =
-            self.database.db.get_approximate_sizes_cf(&family, &[Range::new(&range.start, end)]);
-        in_files.iter().sum::<u64>() + self.memtable_size_bytes(cf, range)
+        self.table_bytes(cf, range) + self.memtable_size_bytes(cf, range)
     }
 
     fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
@@ -328,7 +368,22 @@ impl Engine for RocksEngine {
     }
 
     fn fit_compactions(&self) -> u64 {
+        self.blob_pressure.update(&self.database, |cf| self.pass_bytes(cf));
+        // The limiter tunes itself down within one pause, but up only slowly. It must not cause a backlog.
+        if self.write_pressure() > 0.0 {
+            background::set_rate(&self.database.db, self.options.background_bytes_per_s_max);
+        }
         self.guard.fit(&self.database, self.disk_space())
+    }
+
+    fn cancel_compactions(&self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+        background::cancel_manual_compactions(&self.database.db);
+    }
+
+    fn blob_garbage(&self) -> BlobGarbage {
+        let bytes = separation::FAMILIES.map(|cf| blob_gc::garbage_bytes(&self.database, cf));
+        BlobGarbage { bytes: bytes.iter().sum(), is_over_bound: self.blob_pressure.is_over_bound() }
     }
 
     fn compact(&self, cf: Cf, range: &KeyRange) -> Result<(), EngineError> {
@@ -352,8 +407,8 @@ impl Engine for RocksEngine {
         let limits = |cf| {
             let room = self.guard.room(database, self.disk_space());
             blob_gc::Limits {
-                divisor: if is_disk_full { FULL_DISK_GARBAGE_PART } else { GARBAGE_PART },
-                pass_bytes: pressure::level0_files(cf).0 * self.options.memtable_bytes(cf) as u64,
+                is_disk_full,
+                pass_bytes: self.pass_bytes(cf),
                 // The other half is left to the writes and compactions that go on meanwhile.
                 room_bytes: room.saturating_sub(space::level0_compaction_bytes(database, cf)) / 2,
             }
@@ -369,7 +424,12 @@ impl Engine for RocksEngine {
     /// Compares uncompressed live rows with compressed files, so compression is never mistaken for garbage.
     fn is_worth_compacting(&self, cf: Cf, range: &KeyRange) -> Result<bool, EngineError> {
         let stored = self.approximate_size_bytes(cf, range);
-        let Some(live_max) = stored.checked_sub(GARBAGE_BYTES_MIN.max(stored / GARBAGE_PART))
+        // Pointers to blob files take less time to compact than their values to read. And the values that they hide
+        // add to the garbage in those files.
+        let has_only_pointers = self.database.has_blob_files(cf)
+            && self.table_bytes(cf, range) < stored / blob_gc::HIDDEN_DIVISOR;
+        let part = if has_only_pointers { blob_gc::HIDDEN_DIVISOR } else { GARBAGE_PART };
+        let Some(live_max) = stored.checked_sub(scaled(GARBAGE_BYTES_MIN).max(stored / part))
         else {
             return Ok(false);
         };
@@ -379,11 +439,11 @@ impl Engine for RocksEngine {
         {
             return Ok(false);
         }
-        self.are_live_rows_within(cf, range, live_max)
+        Ok(has_only_pointers || self.are_live_rows_within(cf, range, live_max)?)
     }
 
     fn write_pressure(&self) -> f64 {
-        pressure::of(&self.database, &self.options)
+        pressure::of(&self.database, &self.options).max(self.blob_pressure.pressure())
     }
 
     fn probe(&self) -> bool {

@@ -28,6 +28,15 @@ const RANGE_DELETIONS: &str = "memtable_max_range_deletions=256";
 /// writes, so without this the cache grows with each compaction until it is full. At 300, RocksDB's planned default,
 /// it stops looking for a file's data blocks once fewer than 5 % of them are found.
 const UNCACHE_DELETED_FILES: &str = "uncache_aggressiveness=300";
+/// For [`KEEPING_LAST_LEVEL`]. RocksDB rewrites a file of the last level once no snapshot is older than its rows, even if
+/// that frees nothing. So each received replica would be written twice. The delay is 30 days.
+const LAST_LEVEL_DELAY: &str = "bottommost_file_compaction_delay=2592000";
+/// The column families in which the store, and not RocksDB, decides when tombstones leave the last level.
+pub(super) const KEEPING_LAST_LEVEL: [Cf; 4] = [Cf::Default, Cf::Write, Cf::Raw, Cf::Meta];
+/// RocksDB stops writes at this many times the uncompacted bytes at which it delays them.
+const STOP_FACTOR: u64 = 4;
+/// What a compaction reads at once from a blob file. Its values are in key order.
+const BLOB_READAHEAD_BYTES: u64 = 256 << 10;
 /// The last of RocksDB's levels, with its default number of them.
 pub(super) const LAST_LEVEL: u64 = 6;
 /// Bloom filter bits per key: 1 % false positives.
@@ -104,8 +113,9 @@ pub(crate) fn families(options: &EngineOptions) -> Result<Vec<Options>, EngineEr
             Cf::Raft | Cf::State => INSERT_HINTS,
             _ => RANGE_DELETIONS,
         };
+        let delay = if KEEPING_LAST_LEVEL.contains(&cf) { LAST_LEVEL_DELAY } else { "" };
         let base = Options::default()
-            .get_options_from_string(format!("{text};{UNCACHE_DELETED_FILES}"))
+            .get_options_from_string(format!("{text};{UNCACHE_DELETED_FILES};{delay}"))
             .map_err(|error| EngineError::from_rocks("set options", error))?;
         families.push(family(cf, base, options, &cache));
     }
@@ -158,6 +168,10 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
     // RocksDB's own stalls are the last resort, after the log writer has slowed writers down.
     family.set_level_zero_slowdown_writes_trigger(pressed.end as i32 + 8);
     family.set_level_zero_stop_writes_trigger(pressed.end as i32 + 16);
+    let delayed_from = pressure::delayed_from_bytes(cf, options);
+    family.set_soft_pending_compaction_bytes_limit(delayed_from as usize);
+    family
+        .set_hard_pending_compaction_bytes_limit(delayed_from.saturating_mul(STOP_FACTOR) as usize);
     family.set_max_bytes_for_level_base(2 * level0_files * memtable_bytes as u64);
     family.set_target_file_size_base(upper_file_bytes(options));
     family.set_target_file_size_multiplier(2);
@@ -190,6 +204,7 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         // Each flush then writes one blob file, and garbage collection writes files of a similar size.
         family.set_blob_file_size(2 * memtable_bytes as u64);
         family.set_blob_cache(cache);
+        family.set_blob_compaction_readahead_size(BLOB_READAHEAD_BYTES);
     }
     super::properties::collect(cf, &mut family);
     family

@@ -10,7 +10,7 @@ use cribwork_types::{Cf, KeyRange};
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily, DB, Options};
 
 use crate::summary::codec::{self, DEADLINES_PROPERTY, FILE_PARTS_MAX, PROPERTY};
-use crate::summary::large::{LARGE_PROPERTY, LargeValues};
+use crate::summary::large::{LARGE_PROPERTY, LargeValues, Sampler};
 use crate::summary::part::{PartsBuilder, Size};
 use crate::summary::search::Visit;
 
@@ -141,6 +141,7 @@ pub(super) fn collect(cf: Cf, options: &mut Options) {
 struct Collecting {
     cf: Cf,
     builder: PartsBuilder,
+    sampler: Sampler,
     large: LargeValues,
     encoded: Vec<u8>,
 }
@@ -148,8 +149,9 @@ struct Collecting {
 #[unsafe(no_mangle)]
 extern "C" fn cribwork_summary_begin(family: u8) -> Box<Collecting> {
     let cf = Cf::from_number(family).expect("`collect` passed the number of a column family");
-    let (large, encoded) = Default::default();
-    Box::new(Collecting { cf, builder: PartsBuilder::new(cf, FILE_PARTS_MAX), large, encoded })
+    let (sampler, large, encoded) = Default::default();
+    let builder = PartsBuilder::new(cf, FILE_PARTS_MAX);
+    Box::new(Collecting { cf, builder, sampler, large, encoded })
 }
 
 /// # Safety
@@ -159,7 +161,7 @@ unsafe extern "C" fn cribwork_summary_add(collecting: &mut Collecting, key: Text
     // SAFETY: the caller guarantees it.
     let (key, value) = unsafe { (key.bytes(), value.bytes()) };
     collecting.builder.add(key, value);
-    collecting.large.add(LargeValues::of_row(collecting.cf, key, value));
+    collecting.large.add(collecting.sampler.count(collecting.cf, key, value));
 }
 
 /// Adds a row whose value is in a blob file. Returns the size of the value, or 0 if `pointer` does not show it.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::database::Database;
 use super::properties::File;
 use super::summaries;
-use crate::summary::large::{LARGE_BYTES_MIN, LargeValues};
+use crate::summary::large::{LARGE_BYTES_MIN, LargeValues, Sampler};
 use crate::summary::part::Summary;
 
 /// The column families that may have blob files.
@@ -37,8 +37,13 @@ enum Stage {
 #[derive(Default)]
 struct Family {
     stage: Stage,
+    sampler: Sampler,
     recent: LargeValues,
 }
+
+/// The large values of one incoming replica, for each of [`FAMILIES`].
+#[derive(Default)]
+pub(super) struct Received([LargeValues; FAMILIES.len()]);
 
 /// The state of each of [`FAMILIES`].
 #[derive(Default)]
@@ -46,15 +51,30 @@ pub(super) struct Separation([Mutex<Family>; FAMILIES.len()]);
 
 impl Separation {
     /// Looks at the large values of `batch`. It must run before they reach a memtable or a table file.
-    pub(super) fn observe(&self, database: &Database, batch: &WriteBatch) {
+    ///
+    /// The values that were `received` for one replica must be suitable by themselves. They lie together in compressed
+    /// files, so one compaction could expand them all.
+    pub(super) fn observe(
+        &self,
+        database: &Database,
+        batch: &WriteBatch,
+        mut received: Option<&mut Received>,
+    ) {
         for mutation in &batch.mutations {
             if let Mutation::Put { cf, key, value } = mutation
                 && value.len() >= LARGE_BYTES_MIN
                 && let Some(at) = FAMILIES.iter().position(|it| it == cf)
             {
-                self.0[at].lock().observe(database, *cf, key, value);
+                let received = received.as_mut().map(|it| &mut it.0[at]);
+                self.0[at].lock().observe(database, *cf, key, value, received);
             }
         }
+    }
+
+    /// True if compactions of `cf` move large values to blob files.
+    pub(super) fn is_separating(&self, cf: Cf) -> bool {
+        let mut families = FAMILIES.into_iter().zip(&self.0);
+        families.any(|(of, family)| of == cf && family.lock().stage == Stage::Separating)
     }
 
     /// True if a family may still start.
@@ -82,7 +102,14 @@ impl Separation {
 }
 
 impl Family {
-    fn observe(&mut self, database: &Database, cf: Cf, key: &[u8], value: &[u8]) {
+    fn observe(
+        &mut self,
+        database: &Database,
+        cf: Cf,
+        key: &[u8],
+        value: &[u8],
+        received: Option<&mut LargeValues>,
+    ) {
         if self.stage == Stage::Stopped {
             return;
         }
@@ -90,8 +117,13 @@ impl Family {
             self.recent.bytes /= 2;
             self.recent.saved_bytes /= 2;
         }
-        self.recent.add(LargeValues::of_row(cf, key, value));
-        if is_unsuitable(self.recent) {
+        let counted = self.sampler.count(cf, key, value);
+        self.recent.add(counted);
+        let of_replica = received.map(|received| {
+            received.add(counted);
+            *received
+        });
+        if is_unsuitable(self.recent) || of_replica.is_some_and(is_unsuitable) {
             self.enter(database, cf, Stage::Stopped);
         }
     }
@@ -146,7 +178,12 @@ fn check_files(database: &Database, cf: Cf) -> Stage {
 /// The large values of a file. If an older release has written it, and it has any, all its rows count.
 fn large_values(file: &File, summary: &Summary) -> LargeValues {
     if summary.large.is_some() || summary.row_bytes_max < LARGE_BYTES_MIN as u64 {
-        return summary.large.unwrap_or_default();
+        let mut large = summary.large.unwrap_or_default();
+        // The samples of an older release were too short to find all repeats.
+        if !file.has_blobs() {
+            large.saved_bytes = large.saved_bytes.max(large.bytes.saturating_sub(file.file_bytes));
+        }
+        return large;
     }
     let bytes: u64 = summary.parts.iter().map(|part| part.size.bytes).sum();
     let expiring = summary.parts.iter().filter(|part| !part.times.is_none()).count() as u64;

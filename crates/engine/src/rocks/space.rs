@@ -19,6 +19,9 @@ const MEMTABLES_PER_VOLUME: u64 = 1024;
 const MEMTABLE_BYTES_MIN: u64 = 256 << 10;
 /// RocksDB allocates a little over two data memtables ahead for the write-ahead log, and less for a table file.
 const MARGIN_MEMTABLES: u64 = 4;
+/// Large values that a compaction moves to blob files lose their compression, and grow by at most their size divided by
+/// this. Those that compress better are not moved.
+const EXPANSION_DIVISOR: u64 = 3;
 /// What it allocates ahead for the manifest that each start creates.
 const MANIFEST_BYTES: u64 = 4 << 20;
 
@@ -101,7 +104,10 @@ impl SpaceGuard {
         let flush_bytes = self.flush_bytes(database);
         let (room, mut largest) = (free_beyond(disk, flush_bytes), 0_u64);
         for cf in Cf::ALL {
-            let bytes = level0_compaction_bytes(database, cf);
+            let mut bytes = level0_compaction_bytes(database, cf);
+            if database.separation.is_separating(cf) {
+                bytes += bytes / EXPANSION_DIVISOR;
+            }
             largest = largest.max(bytes);
             let pauses = bytes > room;
             if std::mem::replace(&mut paused[cf as usize], pauses) == pauses {

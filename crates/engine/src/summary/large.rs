@@ -10,8 +10,11 @@ use super::row::Times;
 pub(crate) const LARGE_BYTES_MIN: usize = 16 << 10;
 /// The table property with the [`LargeValues`] of a file. Files of older releases lack it, and those releases ignore it.
 pub(crate) const LARGE_PROPERTY: &CStr = c"cribwork.large.1";
-/// This much of each value is compressed, to estimate what LZ4 saves.
-const SAMPLE_BYTES: usize = 4 << 10;
+/// This much of a value is compressed, to estimate what LZ4 saves. It is as far as LZ4 looks back for repeats.
+const SAMPLE_BYTES_MAX: usize = 64 << 10;
+/// The samples take the bytes of all large values divided by this, and at most the second limit more.
+const SAMPLED_DIVISOR: usize = 4;
+const SAMPLED_AHEAD_BYTES: usize = 512 << 10;
 /// Values count as compressible if LZ4 saves more than their size divided by this, and more than the second limit.
 const SAVED_DIVISOR: u64 = 4;
 const SAVED_BYTES_MIN: u64 = 4 << 20;
@@ -26,21 +29,38 @@ pub(crate) struct LargeValues {
     pub(crate) expiring: u64,
 }
 
-impl LargeValues {
+/// Counts large values. It compresses some, and assumes that each of the others is like the last of those.
+#[derive(Default)]
+pub(crate) struct Sampler {
+    /// By how many bytes the samples are ahead of their share.
+    ahead_bytes: usize,
+    /// The fraction that LZ4 has saved of the last sample.
+    saved: f64,
+}
+
+impl Sampler {
     /// The counts of one row, which are zero unless its value is large.
-    pub(crate) fn of_row(cf: Cf, key: &[u8], value: &[u8]) -> Self {
+    pub(crate) fn count(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> LargeValues {
         if value.len() < LARGE_BYTES_MIN {
-            return Self::default();
+            return LargeValues::default();
         }
-        let sample = &value[(value.len() - SAMPLE_BYTES) / 2..][..SAMPLE_BYTES];
-        let saved = SAMPLE_BYTES.saturating_sub(lz4_flex::block::compress(sample).len());
-        Self {
+        if self.ahead_bytes < SAMPLED_AHEAD_BYTES {
+            let length = value.len().min(SAMPLE_BYTES_MAX);
+            let sample = &value[(value.len() - length) / 2..][..length];
+            let saved_bytes = length.saturating_sub(lz4_flex::block::compress(sample).len());
+            self.saved = saved_bytes as f64 / length as f64;
+            self.ahead_bytes += length;
+        }
+        self.ahead_bytes = self.ahead_bytes.saturating_sub(value.len() / SAMPLED_DIVISOR);
+        LargeValues {
             bytes: value.len() as u64,
-            saved_bytes: (saved * value.len() / SAMPLE_BYTES) as u64,
+            saved_bytes: (value.len() as f64 * self.saved) as u64,
             expiring: u64::from(!Times::of_row(cf, key, value).is_none()),
         }
     }
+}
 
+impl LargeValues {
     pub(crate) fn add(&mut self, other: Self) {
         self.bytes += other.bytes;
         self.saved_bytes += other.saved_bytes;

@@ -26,7 +26,7 @@ const MARKER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The engine's options. Table files may take half of the `files` that the process may open; connections need the rest.
 fn engine_options(config: &NodeSettings, files: Option<usize>) -> EngineOptions {
-    let options = config.engine.options();
+    let options = config.engine.options().at_scale();
     let half = files.map_or(i32::MAX, |files| i32::try_from(files / 2).unwrap_or(i32::MAX));
     EngineOptions { open_files_max: options.open_files_max.min(half), ..options }
 }
@@ -92,6 +92,10 @@ pub(crate) async fn open(
     let dir = &config.data_dir;
     let wanted = engine_options(config, open_files_max());
     let options = wanted.clone().within_volume_of(dir);
+    let divisor = cribwork_types::scale::divisor();
+    if divisor > 1 {
+        tracing::warn!(divisor, "CRIBWORK_SCALE makes this node a scale model, for tests only");
+    }
     if options != wanted {
         tracing::info!(
             data_memtable = options.data_memtable_bytes,

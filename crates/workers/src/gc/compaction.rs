@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cribwork_engine::{Engine, EngineError};
 use cribwork_multiraft::{DiskUsage, MultiRaft, Replica};
-use cribwork_types::{Cf, KeyRange, RangeId, Runtime, namespace};
+use cribwork_types::{Cf, KeyRange, RangeId, Runtime, RuntimeExt, namespace};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::GcMetrics;
@@ -22,7 +22,7 @@ use crate::range_sizes::RangeSizes;
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(5);
-/// The same while the disk is full.
+/// The same while space is short. No pause is longer then.
 const FULL_PERIOD: Duration = Duration::from_secs(1);
 /// Rows deleted in a range before it is worth a compaction.
 const ROWS_MIN: u64 = 16_384;
@@ -84,6 +84,12 @@ pub struct Compaction {
 impl Compaction {
     /// Runs until `stop`. Blocks its thread during compactions.
     pub async fn run(self, stop: CancellationToken) {
+        // Another thread has to end a compaction, which may take minutes.
+        let (engine, runtime, stopped) = (self.engine.clone(), self.runtime.clone(), stop.clone());
+        self.runtime.spawn(Box::pin(async move {
+            stopped.cancelled().await;
+            runtime.blocking(move || engine.cancel_compactions()).await;
+        }));
         tokio::select! {
             biased;
             () = stop.cancelled() => {}
@@ -96,8 +102,8 @@ impl Compaction {
         // Whether the logs may hold garbage, and when they were last compacted.
         let (mut logs_due, mut logs_at) = (false, None::<Duration>);
         loop {
-            self.runtime.sleep(if unchecked.is_urgent { FULL_PERIOD } else { PERIOD }).await;
-            let is_full = self.multi.own_disk_usage() != DiskUsage::Enough;
+            self.runtime.sleep(if self.is_short_of_space() { FULL_PERIOD } else { PERIOD }).await;
+            let is_full = self.is_full();
             // Once writes have stopped, nothing else would free the logs.
             logs_due |= is_full && !unchecked.is_urgent;
             unchecked.is_urgent = is_full;
@@ -127,13 +133,25 @@ impl Compaction {
         }
     }
 
+    fn is_full(&self) -> bool {
+        self.multi.own_disk_usage() != DiskUsage::Enough
+    }
+
+    /// True if the disk is full, or dead values exceed their bound. Also updates their metric.
+    fn is_short_of_space(&self) -> bool {
+        let garbage = self.engine.blob_garbage();
+        self.metrics.blob_garbage_bytes.set(i64::try_from(garbage.bytes).unwrap_or(i64::MAX));
+        garbage.is_over_bound || self.is_full()
+    }
+
     /// Repeats `step` until it has nothing to compact, for at most one round.
     async fn repeat(&self, step: impl Fn() -> Result<bool, EngineError>) {
         let begun = self.runtime.now();
         while self.paced(&step).await && self.runtime.now() < begun + ROUND_MAX {}
     }
 
-    /// Runs `step`, which says whether it compacted anything, and pauses in proportion to the time it took.
+    /// Runs `step`, which says whether it compacted anything, and pauses in proportion to the time it took. While space is
+    /// short, compactions follow each other at once.
     async fn paced(&self, step: impl FnOnce() -> Result<bool, EngineError>) -> bool {
         let begun = self.runtime.now();
         let compacted = step().unwrap_or_else(|error| {
@@ -141,7 +159,12 @@ impl Compaction {
             false
         });
         let factor = if compacted { PAUSE_FACTOR } else { CHECK_PAUSE_FACTOR };
-        self.runtime.sleep(((self.runtime.now() - begun) * factor).min(PAUSE_MAX)).await;
+        let pause_max = match (self.is_short_of_space(), compacted) {
+            (true, true) => Duration::ZERO,
+            (true, false) => FULL_PERIOD,
+            (false, _) => PAUSE_MAX,
+        };
+        self.runtime.sleep(((self.runtime.now() - begun) * factor).min(pause_max)).await;
         compacted
     }
 

@@ -16,6 +16,7 @@ pub struct GcMetrics {
     pub(crate) failures: Counter,
     pub(crate) compactions: Counter,
     pub(crate) held_back: Gauge,
+    pub(crate) blob_garbage_bytes: Gauge,
 }
 
 impl GcMetrics {
@@ -36,6 +37,8 @@ impl GcMetrics {
         }
         let help = "Ranges led by this store whose old locks blocked GC at the last check";
         registry.register("cribwork_gc_held_back", help, m.held_back.clone());
+        let help = "Bytes of deleted and overwritten values that blob files still hold";
+        registry.register("cribwork_gc_blob_garbage_bytes", help, m.blob_garbage_bytes.clone());
         m
     }
 }

@@ -116,6 +116,68 @@ fn large_values_are_written_once_and_keep_their_sizes() {
     assert_eq!(blob_mib(&engine), 9, "a restart ended the separation");
 }
 
+/// A value that repeats itself only after 8 KiB.
+fn repeating(number: u32) -> Vec<u8> {
+    lasting(number)[..LARGE_BYTES_MIN / 2].repeat(8)
+}
+
+#[test]
+fn values_whose_repeats_are_far_apart_stay_compressed() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = separating(dir.path());
+    flush(&engine, &rows(0..2 * PER_MIB, repeating));
+    assert_eq!(blob_files(&engine), []);
+}
+
+#[test]
+fn a_received_replica_that_compresses_ends_the_separation_beside_other_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = separating(dir.path());
+    flush(&engine, &rows(0..32 * PER_MIB, lasting));
+    let received = rows(32 * PER_MIB..38 * PER_MIB, compressible);
+    engine.incoming().unwrap().append(1, &received).unwrap();
+    assert!(!engine.database.separation.is_separating(Cf::Raw));
+}
+
+#[test]
+fn values_that_level_0_overwrites_are_freed() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = separating(dir.path());
+    for _ in 0..3 {
+        flush(&engine, &rows(0..2 * PER_MIB, lasting));
+        maintain(&engine, false);
+    }
+    assert_eq!(blob_mib(&engine), 2);
+}
+
+#[test]
+fn deleted_rows_that_a_snapshot_has_kept_are_freed_after_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    flush(&engine, &rows(0..2 * PER_MIB, lasting));
+    let (snapshot, mut deletion) = (engine.snapshot(), WriteBatch::new());
+    (0..2 * PER_MIB).for_each(|number| deletion.delete(Cf::Raw, key(number)));
+    flush(&engine, &deletion);
+    engine.take_deleted_spans(Cf::Raw);
+    compact(&engine);
+    drop(snapshot);
+    assert_eq!(engine.take_deleted_spans(Cf::Raw), [KeyRange::all()], "it is not tried again");
+    assert!(engine.is_worth_compacting(Cf::Raw, &KeyRange::all()).unwrap());
+    compact(&engine);
+    assert_eq!(engine.approximate_size_bytes(Cf::Raw, &KeyRange::all()), 0);
+    assert_eq!(engine.take_deleted_spans(Cf::Raw), []);
+}
+
+#[test]
+fn no_garbage_is_collected_after_a_cancellation() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = separating(dir.path());
+    (0..2).for_each(|_| flush(&engine, &rows(0..2 * PER_MIB, lasting)));
+    engine.cancel_compactions();
+    maintain(&engine, false);
+    assert_eq!(blob_mib(&engine), 4);
+}
+
 #[test]
 fn a_table_file_points_to_a_limited_amount_of_values() {
     let dir = tempfile::tempdir().unwrap();
@@ -201,7 +263,7 @@ fn values_that_compress_stay_in_table_files_also_after_a_restart() {
 
 #[test]
 fn the_space_of_deleted_values_comes_back_from_files_that_hold_others() {
-    // One value in eight is less than a quarter, which only a full disk collects.
+    // One value in eight is less than a fifth, which only a full disk collects. Its pointers are cheap to compact.
     for (step, is_disk_full, mib) in [(2, false, 8), (8, false, 16), (8, true, 14)] {
         let dir = tempfile::tempdir().unwrap();
         let (engine, count) = (separating(dir.path()), 16 * PER_MIB);
@@ -209,7 +271,7 @@ fn the_space_of_deleted_values_comes_back_from_files_that_hold_others() {
         let (snapshot, mut batch) = (engine.snapshot(), WriteBatch::new());
         (0..count).step_by(step).for_each(|number| batch.delete(Cf::Raw, key(number)));
         engine.write(&batch).unwrap();
-        assert_eq!(engine.is_worth_compacting(Cf::Raw, &KeyRange::all()).unwrap(), step == 2);
+        assert!(engine.is_worth_compacting(Cf::Raw, &KeyRange::all()).unwrap());
         assert_eq!(snapshot.get(Cf::Raw, &key(0)).unwrap().unwrap(), lasting(0));
         drop(snapshot);
         compact(&engine);
