@@ -340,6 +340,23 @@ tests:
               summary: The port grpc of a is near its connection limit.
               runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkconnectionsnearlimit
 
+  - name: most consistency checks lack a replica
+    interval: 1m
+    input_series:
+      - series: cribwork_verify_compared_total{job="cribwork", instance="a"}
+        values: "0+1x780"
+      - series: cribwork_verify_missing_total{job="cribwork", instance="a"}
+        values: "0+1x780"
+    alert_rule_test:
+      - { alertname: CribworkRangesUnchecked, eval_time: 11h, exp_alerts: [] }
+      - alertname: CribworkRangesUnchecked
+        eval_time: 13h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cribwork }
+            exp_annotations:
+              summary: Most consistency checks in cribwork lack a replica.
+              runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkrangesunchecked
+
   - name: an old lock stays while its range changes leader
     interval: 1m
     input_series:

@@ -192,6 +192,18 @@ groups:
           summary: "The port {{ $labels.port }} of {{ $labels.instance }} is near its connection limit."
           runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkconnectionsnearlimit
 
+      # A node that is down also returns no checksums, and has its own alert.
+      - alert: CribworkRangesUnchecked
+        expr: |
+          sum by (job, namespace) (increase(cribwork_verify_missing_total[6h]))
+            > sum by (job, namespace) (increase(cribwork_verify_compared_total[6h])) / 2
+        for: 12h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Most consistency checks in {{ $labels.job }} lack a replica."
+          runbook_url: file:///usr/local/share/doc/cribwork/reference/alerts.md#cribworkrangesunchecked
+
       - alert: CribworkGcHeldBack
         expr: max by (job, namespace) (cribwork_gc_held_back) > 0
         for: 30m

@@ -57,6 +57,8 @@ mod sync;
 #[doc(hidden)]
 pub mod testing;
 
+#[doc(hidden)]
+pub use apply::consistency_check::CHECKSUM_UNDER_WAY;
 pub use apply::consistency_check::CfChecksums;
 pub use compat::*;
 pub use context::disk_usage::DiskUsage;

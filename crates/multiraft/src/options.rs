@@ -77,9 +77,9 @@ impl MultiRaftOptions {
             fate_timeout: Duration::from_secs(3),
             read_timeout: Duration::from_secs(2),
             transfer_timeout: Duration::from_secs(1),
-            log_entries_max: 10_000,
+            log_entries_max: LOG_ENTRIES_MAX,
             log_entries_kept: 2_000,
-            log_bytes_max: 64 << 20,
+            log_bytes_max: LOG_BYTES_MAX,
             tail_cache_bytes_max: 1 << 20,
             live_idle_max: 2_000,
             snapshot_bytes_per_second: 100 << 20,
@@ -90,6 +90,11 @@ impl MultiRaftOptions {
             lazy_append: timing::FOLLOWER_DELAYS.append,
             lazy_write: timing::LAZY_WRITE,
         }
+    }
+
+    /// True if a log may exceed its limits while it is smaller than its range. Limits that were changed are exact.
+    pub(crate) fn has_default_log_limits(&self) -> bool {
+        self.log_entries_max == LOG_ENTRIES_MAX && self.log_bytes_max == LOG_BYTES_MAX
     }
 
     /// True if a snapshot of this size must be staged.
@@ -132,6 +137,9 @@ pub(crate) fn less_drift(promised: Duration) -> Duration {
     promised * 95 / 100
 }
 
+/// The default limits of a log.
+const LOG_ENTRIES_MAX: u64 = 10_000;
+const LOG_BYTES_MAX: u64 = 64 << 20;
 /// How long one ReadIndex round may take among near nodes before it is repeated.
 pub(crate) const READ_INDEX_ATTEMPT: Duration = Duration::from_millis(500);
 /// Commands that may wait in one range's batcher; over it proposals fail with `Busy`.

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_multiraft::{CfChecksums, MultiRaft, Replica};
-use cribwork_pd::PlacementDriver;
+use cribwork_multiraft::{CHECKSUM_UNDER_WAY, CfChecksums, MultiRaft, Replica};
+use cribwork_pd::{PlacementDriver, SPLIT_SIZE_BYTES};
 use cribwork_placement::InconsistentReplica;
 use cribwork_proto::cribwork::admin::{
     FamilySum, ReadFingerprintRequest, ReplicaSums, VerifyRangeResponse,
@@ -29,19 +29,26 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::local_ranges::LocalRanges;
+use super::range_sizes::RangeSizes;
 use super::turns::has_turn;
 use crate::scan::scan;
 
-/// How long a replica may take to apply the entry and compute its checksums.
+/// How long a replica may take to apply the entry, and then for each further step towards its checksums.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the leader waits for a replica's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a caller waits for a check. It is below the time limit of a forwarded call.
+const CALL_MAX: Duration = Duration::from_secs(7);
+/// How long a check that has outlasted its caller is kept for that caller's next attempt.
+const UNFINISHED_MAX: Duration = Duration::from_secs(10);
 /// Interval at which an unchanged range is checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
-/// Maximum interval between two ranges of the background check.
+/// Maximum interval between two ranges of the background check. After a range over the default `split_size`, it is
+/// longer in proportion.
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 /// Minimum interval. Checking a 256 MiB range costs each of its stores nearly a second of CPU, and reads the whole
 /// range from disk.
@@ -78,6 +85,7 @@ pub struct ConsistencyParts {
     pub cluster: ClusterId,
     pub multi: MultiRaft,
     pub ranges: Arc<LocalRanges>,
+    pub sizes: Arc<RangeSizes>,
     pub pd: PlacementDriver,
     pub addresses: Arc<AddressBook>,
     pub peers: Arc<PeerClients>,
@@ -101,24 +109,57 @@ impl LastCheck {
     }
 }
 
+/// A check that goes on after its caller has timed out.
+struct Unfinished {
+    since: Duration,
+    result: oneshot::Receiver<Result<VerifyRangeResponse, ServerError>>,
+}
+
 /// Checks the consistency of the ranges that this store leads.
 pub struct ConsistencyChecker {
     parts: ConsistencyParts,
     /// When the node started, in Unix milliseconds.
     started_ms: u64,
     last_checks: Mutex<BTreeMap<RangeId, LastCheck>>,
+    unfinished: Mutex<BTreeMap<RangeId, Unfinished>>,
 }
 
 impl ConsistencyChecker {
     pub fn new(parts: ConsistencyParts) -> Arc<Self> {
-        Arc::new(Self { started_ms: parts.runtime.wall_ms(), parts, last_checks: Mutex::default() })
+        let (last_checks, unfinished) = Default::default();
+        Arc::new(Self { started_ms: parts.runtime.wall_ms(), parts, last_checks, unfinished })
     }
 
     /// Compares the checksums of all replicas of `range` at one log index.
     ///
     /// # Errors
     /// [`ServerError`] if this store does not lead the range, or the checksum entry cannot be committed.
+    /// [`ServerError::Timeout`] if the check takes long. It then goes on, and the next call waits for it again.
     pub async fn compare(
+        self: &Arc<Self>,
+        range: RangeId,
+    ) -> Result<VerifyRangeResponse, ServerError> {
+        let runtime = &self.parts.runtime;
+        let mut result = self.take_unfinished(range).map(|it| it.result).unwrap_or_else(|| {
+            let ((sender, result), checker) = (oneshot::channel(), self.clone());
+            let check = async move { drop(sender.send(checker.compare_to_end(range).await)) };
+            runtime.spawn(Box::pin(check));
+            result
+        });
+        if let Ok(result) = runtime.timeout(CALL_MAX, &mut result).await {
+            return result.unwrap_or(Err(ServerError::Shutdown));
+        }
+        self.unfinished.lock().insert(range, Unfinished { since: runtime.now(), result });
+        Err(ServerError::Timeout { what: "the consistency check of a large range" })
+    }
+
+    fn take_unfinished(&self, range: RangeId) -> Option<Unfinished> {
+        let (mut unfinished, now) = (self.unfinished.lock(), self.parts.runtime.now());
+        unfinished.retain(|_, it| now < it.since + UNFINISHED_MAX);
+        unfinished.remove(&range)
+    }
+
+    async fn compare_to_end(
         self: &Arc<Self>,
         range: RangeId,
     ) -> Result<VerifyRangeResponse, ServerError> {
@@ -196,16 +237,21 @@ impl ConsistencyChecker {
         range: RangeId,
         index: u64,
     ) -> ReplicaSums {
-        let asked = async {
+        let ask = || async {
             match member.store == self.parts.store {
                 true => self.read(range, index).await,
                 false => self.fetch_remote_checksums(member.store, range, index).await,
             }
         };
-        let missing = match self.parts.runtime.timeout(RESPONSE_TIMEOUT, asked).await {
-            Ok(Ok(sums)) => return sums,
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "its store does not respond".to_owned(),
+        let missing = loop {
+            let why = match self.parts.runtime.timeout(RESPONSE_TIMEOUT, ask()).await {
+                Ok(Ok(sums)) => return sums,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "its store does not respond".to_owned(),
+            };
+            if !why.contains(CHECKSUM_UNDER_WAY) {
+                break why;
+            }
         };
         let (store, replica) = (member.store.get(), member.id.get());
         ReplicaSums { store, replica, missing, ..ReplicaSums::default() }
@@ -235,14 +281,16 @@ impl ConsistencyChecker {
 
     async fn check_forever(self: &Arc<Self>) {
         let (runtime, mut taken) = (&self.parts.runtime, Duration::ZERO);
+        let mut checked_bytes = 0;
         loop {
             let ([counter, chooser], replicas) =
                 ([self.clone(), self.clone()], self.parts.multi.replicas().len());
             let led = scan(&**runtime, replicas, move || counter.led().len()).await;
-            runtime.sleep(period(led).saturating_sub(taken)).await;
+            runtime.sleep(period(led, checked_bytes).saturating_sub(taken)).await;
             let began = runtime.now();
             if let Some(replica) = scan(&**runtime, replicas, move || chooser.next(began)).await {
                 self.check(&replica, began).await;
+                checked_bytes = self.parts.sizes.of(replica.range_id());
             }
             taken = runtime.now().saturating_sub(began);
         }
@@ -250,7 +298,7 @@ impl ConsistencyChecker {
 
     async fn check(self: &Arc<Self>, replica: &Replica, now: Duration) {
         let range = replica.range_id();
-        let index = match self.compare(range).await {
+        let index = match self.compare_to_end(range).await {
             // This index is that of the check's own log entry.
             Ok(done) if is_consistent(&done) => done.index,
             Ok(_) => 0,
@@ -292,13 +340,14 @@ fn is_consistent(found: &VerifyRangeResponse) -> bool {
     found.differing_stores.is_empty() && found.replicas.iter().all(|it| it.missing.is_empty())
 }
 
-/// Interval between the starts of two checks, on a store that leads `led` ranges.
-fn period(led: usize) -> Duration {
+/// Interval between the starts of two checks, on a store that leads `led` ranges. The first has `checked_bytes`.
+fn period(led: usize, checked_bytes: u64) -> Duration {
     if at_work(Quirk::EagerVerify) {
         return EAGER_PERIOD;
     }
     let led = u32::try_from(led).unwrap_or(u32::MAX).max(1);
-    (RECHECK_INTERVAL / led).clamp(PERIOD_MIN, PERIOD_MAX)
+    let factor = u32::try_from(checked_bytes / SPLIT_SIZE_BYTES).unwrap_or(u32::MAX).max(1);
+    (RECHECK_INTERVAL / led).clamp(PERIOD_MIN, PERIOD_MAX.saturating_mul(factor))
 }
 
 fn to_proto(store: StoreId, sums: CfChecksums) -> ReplicaSums {
@@ -370,7 +419,14 @@ mod tests {
     }
 
     #[test]
+    fn large_ranges_are_checked_less_often_but_still_in_a_day() {
+        assert_eq!(period(16, 2 << 30), 8 * PERIOD_MAX);
+        assert!(period(500, 2 << 30) * 500 <= RECHECK_INTERVAL);
+    }
+
+    #[test]
     fn ten_thousand_ranges_are_checked_in_a_day() {
+        let period = |led| period(led, SPLIT_SIZE_BYTES);
         assert_eq!([period(0), period(16), period(1440)], [PERIOD_MAX; 3]);
         assert!(period(10_000) * 10_000 <= RECHECK_INTERVAL && period(10_000) > PERIOD_MIN);
         assert_eq!(period(1_000_000), PERIOD_MIN);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cribwork_engine::{DiskSpace, Engine};
 use cribwork_multiraft::{DiskUsage, MultiRaft};
+use cribwork_types::scale::scaled;
 use cribwork_types::{Runtime, RuntimeExt};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -34,6 +35,11 @@ const RESERVE_BYTES_MAX: u64 = 8 << 30;
 const RESERVE_DIVISOR: u64 = 20;
 /// But it is at least this, up to a quarter of the capacity: clients write as fast to a small disk as to a large one.
 const SMALL_RESERVE_BYTES: u64 = 128 << 20;
+/// The Raft logs take at most this much, and at most the capacity divided by the second limit.
+const LOG_BUDGET_BYTES_MAX: u64 = 256 << 30;
+const LOG_BUDGET_DIVISOR: u64 = 8;
+/// They may always take the reserve divided by this.
+const LOG_RESERVE_DIVISOR: u64 = 4;
 /// Stands for "no reserve configured".
 const UNSET: u64 = u64::MAX;
 
@@ -42,7 +48,19 @@ fn default_reserve(memtable_bytes: u64, space: DiskSpace) -> u64 {
     let wanted = memtable_bytes.saturating_mul(RESERVE_MEMTABLES);
     let least = SMALL_RESERVE_BYTES.min(space.capacity_bytes / 4);
     let part = (space.capacity_bytes / RESERVE_DIVISOR).max(least);
-    wanted.clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX).min(part)
+    scaled(wanted.clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)).min(part)
+}
+
+/// The space for the Raft logs, which take `log_bytes` now. They borrow half of what is free beyond twice the reserve,
+/// and so give it back before the disk is full.
+fn log_budget(space: DiskSpace, reserve_bytes: u64, log_bytes: u64) -> u64 {
+    if space.capacity_bytes == 0 {
+        return LOG_BUDGET_BYTES_MAX;
+    }
+    let unused = space.available_bytes.saturating_add(log_bytes);
+    let borrowed = unused.saturating_sub(reserve_bytes.saturating_mul(2)) / 2;
+    let most = scaled(LOG_BUDGET_BYTES_MAX).min(space.capacity_bytes / LOG_BUDGET_DIVISOR);
+    borrowed.max(reserve_bytes / LOG_RESERVE_DIVISOR).min(most)
 }
 
 /// The result of a check.
@@ -114,6 +132,8 @@ pub struct DiskMonitor {
     seen: Mutex<Seen>,
     available_bytes: Gauge,
     full: Gauge,
+    log_bytes: Gauge,
+    log_budget_bytes: Gauge,
 }
 
 impl DiskMonitor {
@@ -131,6 +151,11 @@ impl DiskMonitor {
         let help =
             "1 while only the reserve is free, 2 while most of the reserve is used too, else 0";
         registry.register("cribwork_disk_full", help, full.clone());
+        let (log_bytes, log_budget_bytes) = (Gauge::default(), Gauge::default());
+        let help = "Bytes of the Raft logs of all replicas";
+        registry.register("cribwork_raft_log_bytes", help, log_bytes.clone());
+        let help = "Bytes that the Raft logs may take, for members that are down";
+        registry.register("cribwork_raft_log_budget_bytes", help, log_budget_bytes.clone());
         let (reserve_bytes, seen) = (AtomicU64::new(UNSET), Mutex::default());
         let monitor = Self {
             engine,
@@ -142,6 +167,8 @@ impl DiskMonitor {
             seen,
             available_bytes,
             full,
+            log_bytes,
+            log_budget_bytes,
         };
         monitor.check();
         Arc::new(monitor)
@@ -149,6 +176,8 @@ impl DiskMonitor {
 
     /// Checks once per period, on the blocking pool, because the disk may hang. Runs until `stop`.
     pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let multi = self.multi.clone();
+        self.runtime.spawn(self.runtime.run_blocking(Box::new(move || multi.measure_logs())));
         loop {
             let period = self.seen.lock().period();
             if stop.run_until_cancelled(self.runtime.sleep(period)).await.is_none() {
@@ -211,6 +240,13 @@ impl DiskMonitor {
         let mut seen = self.seen.lock();
         (seen.space, seen.needed_bytes) = (space, needed_bytes);
         self.classify(&mut seen);
+        // A reserve of zero turns the limits on writes off, but the logs still need one.
+        let reserve_bytes = seen.full_below().max(default_reserve(self.memtable_bytes, space));
+        let log_bytes = self.multi.log_bytes();
+        let budget_bytes = log_budget(space, reserve_bytes, log_bytes);
+        self.multi.set_log_budget(budget_bytes);
+        self.log_bytes.set(log_bytes as i64);
+        self.log_budget_bytes.set(budget_bytes as i64);
     }
 
     /// Updates the reserve and the level in `seen`, and passes a new level on.
@@ -254,6 +290,17 @@ impl DiskMonitor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn logs_borrow_free_space_and_give_it_back_before_the_disk_is_full() {
+        let budget_gib = |available_gib: u64, log_gib: u64| {
+            let space = DiskSpace { capacity_bytes: 1 << 40, available_bytes: available_gib << 30 };
+            log_budget(space, 8 << 30, log_gib << 30) >> 30
+        };
+        assert_eq!(budget_gib(1000, 0), 128);
+        assert_eq!([budget_gib(116, 0), budget_gib(66, 50)], [50; 2], "it depends on the logs");
+        assert_eq!([budget_gib(16, 0), budget_gib(0, 0)], [2; 2]);
+    }
 
     fn space(available_bytes: u64) -> DiskSpace {
         DiskSpace { capacity_bytes: 10_000, available_bytes }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::LogWriter;
+use cribwork_engine::summary::Size;
 use cribwork_etcd::{EtcdService, Settings};
 use cribwork_kv::trace::Tracer;
 use cribwork_multiraft::{MultiRaft, Replica, scan_interval};
@@ -423,8 +424,8 @@ impl HeartbeatSender {
                 }
             }
         }
-        self.parts.split_checker.set_limit(response.split_size_bytes);
-        self.parts.split_checker.set_row_limit(response.split_rows);
+        let limit = Size { bytes: response.split_size_bytes, rows: response.split_rows };
+        self.parts.split_checker.set_limits(limit);
         if let Some(load) = response.split_load {
             self.parts.load_splitter.set_limit(load);
         }
@@ -585,7 +586,7 @@ fn etcd_settings(response: &HeartbeatResponse) -> Option<Settings> {
     response.etcd.as_ref().map(|etcd| Settings {
         history: Duration::from_millis(etcd.history_ms),
         index_bytes_max: etcd.index_bytes_max,
-        segment_bytes: response.split_size_bytes,
+        segment_bytes: response.split_size_bytes.min(cribwork_pd::SPLIT_SIZE_BYTES),
     })
 }
 

@@ -259,6 +259,7 @@ impl RangeSizes {
         let range = replica.descriptor();
         let state = RangeState::of(replica, &range);
         let size = estimate(&*self.engine, &range.span)?;
+        replica.set_data_bytes(size.bytes);
         self.estimates.lock().record(replica.range_id(), state, size);
         Ok(size)
     }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -89,6 +89,8 @@ pub struct SplitChecker {
     metrics: SplitCheckMetrics,
     limit_bytes: AtomicU64,
     limit_rows: AtomicU64,
+    /// False until a heartbeat has been answered. The cluster's limits may be far above the defaults.
+    knows_limits: AtomicBool,
     marked: Mutex<BTreeMap<RangeId, Unsplittable>>,
     /// Ranges whose split failed, with the end of their backoff by the runtime clock.
     failed: Mutex<BTreeMap<RangeId, Duration>>,
@@ -115,24 +117,21 @@ impl SplitChecker {
             metrics,
             limit_bytes,
             limit_rows: AtomicU64::new(SPLIT_ROWS),
+            knows_limits: AtomicBool::new(false),
             marked: Mutex::default(),
             failed: Mutex::default(),
             changed: Mutex::default(),
         })
     }
 
-    /// Sets the split size from a heartbeat response. Zero leaves it unchanged.
-    pub fn set_limit(&self, bytes: u64) {
-        if bytes > 0 {
-            self.limit_bytes.store(bytes, Ordering::Relaxed);
+    /// Sets the limits from a heartbeat response. Zero leaves a limit unchanged.
+    pub fn set_limits(&self, limit: Size) {
+        for (stored, new) in [(&self.limit_bytes, limit.bytes), (&self.limit_rows, limit.rows)] {
+            if new > 0 {
+                stored.store(new, Ordering::Relaxed);
+            }
         }
-    }
-
-    /// Sets the limit on rows in the same way.
-    pub(crate) fn set_row_limit(&self, rows: u64) {
-        if rows > 0 {
-            self.limit_rows.store(rows, Ordering::Relaxed);
-        }
+        self.knows_limits.store(true, Ordering::Release);
     }
 
     /// A range with more bytes or more rows than this is split.
@@ -165,7 +164,9 @@ impl SplitChecker {
         let check = async {
             loop {
                 self.runtime.sleep(PERIOD).await;
-                self.check().await;
+                if self.knows_limits.load(Ordering::Acquire) {
+                    self.check().await;
+                }
             }
         };
         tokio::select! {

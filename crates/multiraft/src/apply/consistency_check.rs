@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::EngineSnapshot;
@@ -31,6 +31,10 @@ const BYTES_AT_ONCE: usize = 256 << 10;
 /// The pause between two checks of a replica's applied index.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
+/// Why a replica has no checksum yet, if it has read further while the caller waited. The caller may ask again.
+#[doc(hidden)]
+pub const CHECKSUM_UNDER_WAY: &str = "it is still reading the range for its checksum";
+
 /// The checksums of one replica at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CfChecksums {
@@ -43,7 +47,8 @@ pub struct CfChecksums {
 
 #[derive(Clone, Debug)]
 enum Slot {
-    Running,
+    /// Counts the steps of the scan.
+    Running(Arc<AtomicU64>),
     Done(CfChecksums),
     Failed(String),
 }
@@ -64,7 +69,7 @@ impl ConsistencyChecker {
         if kept.len() == KEPT_MAX {
             kept.pop_front();
         }
-        kept.push_back(((range, index), Slot::Running));
+        kept.push_back(((range, index), Slot::Running(Arc::default())));
     }
 
     fn settle(&self, range: RangeId, index: u64, slot: Slot) {
@@ -80,6 +85,14 @@ impl ConsistencyChecker {
         let kept = self.kept.lock();
         kept.iter().rev().find(|(at, _)| *at == (range, index)).map(|(_, slot)| slot.clone())
     }
+
+    /// The count of the steps of a running checksum.
+    fn steps(&self, range: RangeId, index: u64) -> Arc<AtomicU64> {
+        match self.get(range, index) {
+            Some(Slot::Running(steps)) => steps,
+            _ => Arc::default(),
+        }
+    }
 }
 
 impl Applier {
@@ -93,6 +106,7 @@ impl Applier {
         let context = &self.context;
         let refused = |why: &str| Err(RaftError::Refused { range, why: why.to_owned() });
         let deadline = context.runtime.now() + limit;
+        let steps_before = self.checker.steps(range, index).load(Ordering::Relaxed);
         loop {
             let changed = self.checker.changed.notified();
             let missing = RaftError::RangeNotFound { range, store: context.options.store };
@@ -102,6 +116,12 @@ impl Applier {
                 Some(Slot::Failed(why)) => return refused(&why),
                 None if applied >= index => {
                     return refused("it computed no checksum at that log index");
+                }
+                Some(Slot::Running(steps))
+                    if context.runtime.now() >= deadline
+                        && steps.load(Ordering::Relaxed) > steps_before =>
+                {
+                    return refused(CHECKSUM_UNDER_WAY);
                 }
                 _ if context.runtime.now() >= deadline => {
                     return refused("timed out waiting for its checksum");
@@ -124,9 +144,9 @@ impl Applier {
         }
         let mut running = Running { applier: self.clone(), range, index, result: None };
         let (snapshot, descriptor) = (self.context.engine.snapshot(), replica.descriptor());
-        let id = replica.replica_id();
+        let (id, steps) = (replica.replica_id(), self.checker.steps(range, index));
         let compute = async move {
-            let sums = sums(&running.applier.context, &*snapshot, &descriptor).await;
+            let sums = sums(&running.applier.context, &*snapshot, &descriptor, &steps).await;
             drop(snapshot);
             running.result = Some(match sums {
                 Ok(sums) => Slot::Done(CfChecksums { replica: id, sums }),
@@ -159,6 +179,7 @@ async fn sums(
     context: &StoreContext,
     snapshot: &dyn EngineSnapshot,
     descriptor: &RangeDescriptor,
+    steps: &AtomicU64,
 ) -> Result<Vec<(Cf, u64)>, RaftError> {
     let mut all = Vec::new();
     for (cf, span) in data_spans(descriptor) {
@@ -170,6 +191,7 @@ async fn sums(
             (rows, bytes) = (rows + 1, bytes + cursor.key().len() + cursor.value().len());
             if rows >= ROWS_AT_ONCE || bytes >= BYTES_AT_ONCE {
                 (rows, bytes) = (0, 0);
+                steps.fetch_add(1, Ordering::Relaxed);
                 tokio::task::yield_now().await;
                 if context.is_stopping() {
                     return Err(RaftError::Shutdown);

@@ -97,6 +97,12 @@ impl Charge {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.budget.0.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
+
+    /// Replaces its bytes. No task may wait for room in this budget.
+    pub(crate) fn set(&self, bytes: usize) {
+        let before = self.bytes.swap(bytes, Ordering::Relaxed);
+        self.budget.0.bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
+    }
 }
 
 impl Drop for Charge {

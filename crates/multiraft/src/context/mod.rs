@@ -84,6 +84,8 @@ pub(crate) struct StoreContext {
     pub(crate) apply_backlog: Budget,
     /// Rows of incoming snapshots that wait to be written. Flow control limits them, for each snapshot.
     pub(crate) staged_snapshots: Budget,
+    /// The logs of all replicas, on disk.
+    pub(crate) logs: Budget,
     /// True while grown instances are being replaced.
     pub(crate) is_replacing: AtomicBool,
     pub(crate) round_trips: RoundTrips,
@@ -145,6 +147,7 @@ impl StoreContext {
             incoming_entries: Budget::default(),
             apply_backlog: Budget::default(),
             staged_snapshots: Budget::default(),
+            logs: Budget::default(),
             is_replacing: AtomicBool::new(false),
             round_trips: RoundTrips::default(),
             lease_extension: LeaseExtension::default(),

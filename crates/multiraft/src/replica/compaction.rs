@@ -1,17 +1,21 @@
 //! Log compaction, and the progress of the snapshots that hold it back.
 //!
-//! Two rules compact a log:
+//! Three rules compact a log:
 //!
-//! 1. A log over its limits in entries or bytes is compacted even if a member still needs the entries.
+//! 1. A log over its limits in entries or bytes is compacted even if a member still needs the entries. By default it
+//!    may also grow to the size of its range, because a snapshot would cost more.
 //! 2. Entries that all members have are compacted long before that. The limits allow for an absent member and are as
 //!    large as a range. When writes spread over many ranges no log reaches them, and a store would hold and compact all
 //!    its data twice. TiKV does the same (`raft-log-gc-tick-interval`).
+//! 3. While all logs together exceed [the store's budget](crate::store::log_budget), the store cuts some.
 //!
-//! Safety does not depend on either rule: a member that needs compacted entries gets a snapshot.
+//! Safety depends on no rule: a member that needs compacted entries gets a snapshot.
 
 use std::sync::Arc;
 
 use cribwork_types::ReplicaDescriptor;
+use cribwork_types::quirk::fires;
+use cribwork_types::scale::scaled;
 
 use crate::replica::Replica;
 use crate::replica::instance::ActiveInstance;
@@ -20,9 +24,17 @@ use crate::replica::state::retention::SnapshotProgress;
 /// The minimum log size for compacting replicated entries. Each compaction leaves a range deletion in the engine.
 const COMPACTED_BYTES_MIN: u64 = 512 << 10;
 /// A log of this size is compacted more often, so that most of its entries are deleted before the engine flushes them.
-const LARGE_LOG_BYTES: u64 = 1 << 20;
+pub(crate) const LARGE_LOG_BYTES: u64 = 1 << 20;
+/// A log that is compacted for its size keeps its entries divided by this.
+pub(crate) const KEPT_DIVISOR: u64 = 4;
 
 impl Replica {
+    /// Tells the replica the estimated size of its range's data.
+    #[doc(hidden)]
+    pub fn set_data_bytes(&self, bytes: u64) {
+        self.retention.set_data_bytes(bytes);
+    }
+
     /// The progress of a snapshot to a member for which `is_awaited` holds. Returns `None` if there is none, or if the
     /// member's store is not live, which a queued snapshot notices only later.
     pub fn snapshot_progress(
@@ -52,37 +64,62 @@ fn is_followed(replica: &Replica, active: &ActiveInstance) -> bool {
 
 impl Replica {
     pub(crate) fn has_large_log(&self) -> bool {
-        self.active().is_some_and(|active| active.log.unpurged_bytes() >= LARGE_LOG_BYTES)
+        self.active().is_some_and(|active| active.log.unpurged_bytes() >= scaled(LARGE_LOG_BYTES))
     }
 
     /// Compacts the log if it exceeds its limits, or if all members have a large part of it.
     ///
     /// Both rules share one request, because openraft ignores a second compaction while the first one runs.
     pub(crate) fn compact_log(&self, active: Arc<ActiveInstance>, periodic: bool) {
-        let replicated = self.replicated_prefix(&active, periodic);
-        let Some(upto) = replicated.max(self.excess_prefix(&active)) else { return };
+        self.retention.set_log_bytes(active.log.unpurged_bytes());
+        let excess = self.excess_prefix(&active);
+        let has_passed = excess.is_some() || self.retention.has_passed_absent();
+        self.retention.set_passed_absent(has_passed && self.has_absent_member());
+        if let Some(upto) = self.replicated_prefix(&active, periodic).max(excess) {
+            self.start_compaction(active, upto);
+        }
+    }
+
+    /// Compacts most of the log, whoever needs it, because the store's logs exceed their budget.
+    pub(crate) fn cut_log(&self, active: Arc<ActiveInstance>) {
+        let applied = self.applied_index();
+        let entries = applied.saturating_sub(purged_index(&active));
+        let upto = applied.saturating_sub((entries / KEPT_DIVISOR).max(1));
+        self.retention.set_passed_absent(self.has_absent_member());
+        self.retention.set_floor(upto);
+        self.start_compaction(active, upto);
+    }
+
+    fn start_compaction(&self, active: Arc<ActiveInstance>, upto: u64) {
         self.context.metrics.log_cuts.inc();
         self.context.runtime.spawn(Box::pin(async move { active.raft.compact_log(upto).await }));
     }
 
+    fn has_absent_member(&self) -> bool {
+        self.descriptor().replicas.iter().any(|it| !self.context.liveness.is_live(it.store))
+    }
+
     /// On a `periodic` check, the index that was applied at the previous one, a second ago or more, if all members were
     /// live then and are now. A follower, which may lead next, relies on the delay. A leader lowers the index to what
-    /// all members have, so with a large log it needs no delay.
+    /// all members have, so with a large log it needs no delay. Absent members that need a snapshot do not count.
     fn replicated_prefix(&self, active: &ActiveInstance, periodic: bool) -> Option<u64> {
         let leads = self.leadership.is_elected();
-        let is_urgent = leads && active.log.unpurged_bytes() >= LARGE_LOG_BYTES;
+        let is_urgent = leads && active.log.unpurged_bytes() >= scaled(LARGE_LOG_BYTES);
         if !periodic && !is_urgent {
             return None;
         }
         let (liveness, range) = (&self.context.liveness, self.descriptor());
-        let all_live = range.replicas.iter().all(|member| liveness.is_live(member.store));
+        let is_live = |member: &ReplicaDescriptor| liveness.is_live(member.store);
+        let has_passed_absent = self.retention.has_passed_absent();
+        let members = range.replicas.iter().filter(|it| !has_passed_absent || is_live(it));
+        let all_live = members.clone().all(is_live);
         let applied = if all_live { self.applied_index() } else { 0 };
         let delayed = if periodic { active.advance_compactable(applied) } else { 0 };
         let upto = if is_urgent { applied } else { delayed };
-        let matched = range.replicas.iter().map(|member| active.raft.matched(member.id));
+        let matched = members.map(|member| active.raft.matched(member.id));
         let upto = if leads { upto.min(matched.min()??) } else { upto };
-        let is_due =
-            active.log.unpurged_bytes() >= COMPACTED_BYTES_MIN && upto > purged_index(active);
+        let is_due = active.log.unpurged_bytes() >= scaled(COMPACTED_BYTES_MIN)
+            && upto > purged_index(active);
         is_due.then_some(upto)
     }
 
@@ -93,13 +130,16 @@ impl Replica {
         let (entries, bytes) =
             (applied.saturating_sub(purged_index(active)), active.log.unpurged_bytes());
         let entries_max = options.log_entries_max + options.log_entries_kept;
-        let (long, heavy) = (entries > entries_max, bytes > options.log_bytes_max);
+        let bytes_max = scaled(options.log_bytes_max);
+        let may_grow = options.has_default_log_limits() || fires("long-logs", 1);
+        let is_cheap = may_grow && bytes < self.retention.data_bytes();
+        let (long, heavy) = (entries > entries_max && !is_cheap, bytes > bytes_max && !is_cheap);
         // The receiver of a large snapshot needs all entries written meanwhile. While they are smaller than the
         // snapshot, keeping them is cheaper than sending another one.
         let is_followed = is_followed(self, active);
         let allowance = if is_followed { self.retention.allowance() } else { 0 };
         let far =
-            (entries > 2 * entries_max || bytes > 2 * options.log_bytes_max) && bytes >= allowance;
+            (entries > 2 * entries_max || bytes > 2 * bytes_max) && bytes >= allowance && !is_cheap;
         if far || !is_followed {
             self.retention.clear_allowance();
         }
@@ -109,7 +149,7 @@ impl Replica {
         // Compacting past a snapshot in flight would make its receiver need another one, again and again.
         let snapshot_needs_it = is_followed && !far;
         // A log of few but large entries keeps a quarter of them.
-        let keep = if long { options.log_entries_kept } else { (entries / 4).max(1) };
+        let keep = if long { options.log_entries_kept } else { (entries / KEPT_DIVISOR).max(1) };
         ((long || heavy) && !snapshot_needs_it).then(|| applied.saturating_sub(keep))
     }
 }

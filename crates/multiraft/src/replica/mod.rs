@@ -115,6 +115,7 @@ impl Replica {
         applied: AppliedRecord,
     ) -> Arc<Self> {
         Arc::new(Self {
+            retention: LogRetention::new(&context.logs),
             context,
             host,
             range: record.descriptor.id,
@@ -125,7 +126,6 @@ impl Replica {
             proposals: Proposals::default(),
             backlog: Backlog::default(),
             lifecycle: Lifecycle::default(),
-            retention: LogRetention::default(),
             activity: Activity::default(),
         })
     }

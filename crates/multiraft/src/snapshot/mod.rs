@@ -7,6 +7,7 @@
 //!
 //! * [`chunk`]: the wire format.
 //! * [`send`], [`receive`]: the two ends of a transfer.
+//! * [`permits`]: the limits on sending.
 //! * [`recipient`]: whether the receiver can get a snapshot, and how long the sender waits for it.
 //! * [`staging`]: writing the table files.
 //! * [`installation`]: ingesting them, and the recovery after a crash.
@@ -16,6 +17,7 @@ pub(crate) mod chunk;
 #[cfg(test)]
 pub(crate) mod fuzz;
 pub(crate) mod installation;
+mod permits;
 pub(crate) mod receive;
 mod recipient;
 pub(crate) mod send;
@@ -34,14 +36,14 @@ use cribwork_types::pacer::Pacer;
 use cribwork_types::{RangeDescriptor, RangeId, StoreId, Timestamp, WriteBatch};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::Semaphore;
 
 use crate::error::RaftError;
 use crate::format::destroyed::DestroyedSpans;
 use crate::format::records::{AppliedRecord, Merging};
-use crate::options::{MultiRaftOptions, SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
+use crate::options::{MultiRaftOptions, SNAPSHOTS_RECEIVED_MAX};
 use crate::registry::Registry;
 use crate::replica::Replica;
+use crate::snapshot::permits::Permits;
 use crate::snapshot::receive::Arriving;
 use crate::snapshot::staging::Staging;
 
@@ -73,12 +75,7 @@ pub(crate) struct SnapshotManager {
     arriving: Mutex<HashMap<(StoreId, RangeId), Arriving>>,
     /// The limit on `arriving`, for each of the two sizes.
     received_max: AtomicUsize,
-    /// Permits to send a small snapshot.
-    small_permits: Semaphore,
-    /// Permits to send a large one. It may take hours, and must not block the small ones.
-    large_permits: Semaphore,
-    /// Permits for a snapshot without which its range has no quorum. It must not wait behind repairs.
-    urgent_permits: Semaphore,
+    permits: Permits,
     /// For each receiving store, the lock under which a sender waits for room on the link. It is fair, so the
     /// snapshots to one store take turns.
     links: Mutex<HashMap<StoreId, Arc<tokio::sync::Mutex<()>>>>,
@@ -91,9 +88,7 @@ impl SnapshotManager {
             registry,
             arriving: Mutex::default(),
             received_max: AtomicUsize::new(SNAPSHOTS_RECEIVED_MAX),
-            small_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
-            large_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
-            urgent_permits: Semaphore::new(SNAPSHOTS_SENT_MAX),
+            permits: Permits::default(),
             links: Mutex::default(),
             pacer: Pacer::new(options.snapshot_bytes_per_second, Duration::ZERO, Duration::ZERO),
         })
@@ -107,10 +102,7 @@ impl SnapshotManager {
     /// Replaces the default limits. No snapshot may have been sent yet.
     pub(crate) fn set_limits(&self, sent_max: usize, received_max: usize) {
         self.received_max.store(received_max, Ordering::Relaxed);
-        for permits in [&self.small_permits, &self.large_permits, &self.urgent_permits] {
-            permits.forget_permits(permits.available_permits());
-            permits.add_permits(sent_max);
-        }
+        self.permits.set_limit(sent_max);
     }
 }
 

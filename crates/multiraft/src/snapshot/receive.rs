@@ -114,6 +114,7 @@ impl SnapshotManager {
 
     /// Drops the snapshots whose sender was deposed, has died or has aborted.
     pub(crate) fn expire(&self, context: &StoreContext) {
+        self.permits.expire(context.runtime.now());
         // The ticker must not wait: the lock is held while the file system reports its free space.
         let Some(mut arriving) = self.arriving.try_lock() else { return };
         let now = context.runtime.now();

@@ -1,5 +1,6 @@
 //! Sending a snapshot: the offer, the rate-limited chunks, and flow control.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,12 +9,13 @@ use cribwork_engine::EngineSnapshot;
 use cribwork_transport::{Class, Message};
 use cribwork_types::mutant;
 use cribwork_types::pacer::Pacer;
-use cribwork_types::quirk::{Quirk, strikes};
+use cribwork_types::quirk::{Quirk, fires, strikes};
+use cribwork_types::scale::scaled;
 use cribwork_types::{
     Cf, Feature, KeyRange, RangeDescriptor, RangeId, ReplicaId, RuntimeExt, StoreId, WriteBatch,
 };
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::sync::{Mutex, SemaphorePermit, oneshot};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, oneshot};
 
 use crate::context::StoreContext;
 use crate::context::pending_rpcs::CALL_TIMEOUT;
@@ -31,6 +33,9 @@ use crate::snapshot::{Counted, RangeSnapshot, SnapshotData, SnapshotManager};
 
 /// How long a snapshot's receiver may take to respond. Installing a large snapshot gets extra time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a snapshot is kept while it waits for a permit.
+pub(super) const QUEUED_MAX: Duration = Duration::from_secs(30);
 
 /// Pause while the link has no room for a chunk.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
@@ -62,8 +67,9 @@ pub(crate) async fn send(
     let total_bytes = estimate_size(context, &snapshot.descriptor).await;
     // Do this before waiting for a permit, which may take long.
     replica.retention().raise_allowance(total_bytes);
-    let is_large = total_bytes > SNAPSHOT_LARGE_BYTES;
-    let _permit = permit(manager, to, is_large).await.ok_or_else(|| refused(NOT_READY))?;
+    let is_large = total_bytes > scaled(SNAPSHOT_LARGE_BYTES);
+    let (_permit, snapshot) =
+        wait_for_turn(manager, to, is_large, snapshot).await.map_err(refused)?;
     let _counted = Counted::one_more(&context.metrics.snapshots_sending);
     let SnapshotData::Local(engine_snapshot) = snapshot.data else {
         return Err(refused("a received snapshot cannot be forwarded"));
@@ -119,23 +125,22 @@ async fn estimate_size(context: &StoreContext, descriptor: &RangeDescriptor) -> 
     context.runtime.blocking(size).await
 }
 
-/// Waits for a permit to send. Returns `None` if the receiver is no longer ready.
-async fn permit<'a>(
-    manager: &'a SnapshotManager,
+/// Waits for a permit to send `snapshot`. After a long wait it fails, and reserves the permit for a newer one.
+async fn wait_for_turn(
+    manager: &SnapshotManager,
     to: Recipient<'_>,
     is_large: bool,
-) -> Option<SemaphorePermit<'a>> {
-    let permits = if is_large { &manager.large_permits } else { &manager.small_permits };
-    let urgent = async {
-        to.until_needed().await;
-        manager.urgent_permits.acquire().await
-    };
-    let permit = tokio::select! {
+    snapshot: RangeSnapshot,
+) -> Result<(OwnedSemaphorePermit, RangeSnapshot), &'static str> {
+    let limit = if fires("long-snapshot-queue", 1) { Duration::ZERO } else { QUEUED_MAX };
+    let mut queued = pin!(manager.permits.acquire(to, is_large));
+    tokio::select! {
         biased;
-        permit = to.watch(While::Ready, permits.acquire()) => permit?,
-        permit = urgent => permit,
-    };
-    permit.ok().filter(|_| to.is_ready())
+        permit = &mut queued => return Ok((permit.ok_or(NOT_READY)?, snapshot)),
+        () = to.leader.context().runtime.sleep(limit) => drop(snapshot),
+    }
+    manager.permits.reserve(to, queued.await.ok_or(NOT_READY)?);
+    Err("a newer snapshot takes its turn")
 }
 
 /// Holds back log compaction, and tracks progress, while a snapshot is sent to a member.

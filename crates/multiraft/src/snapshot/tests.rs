@@ -15,7 +15,7 @@ use super::*;
 use crate::apply::tests::{apply, row};
 use crate::format::command::Body;
 use crate::format::kind;
-use crate::options::SNAPSHOTS_RECEIVED_MAX;
+use crate::options::{SNAPSHOTS_RECEIVED_MAX, SNAPSHOTS_SENT_MAX};
 use crate::snapshot::chunk::{ASK, Head, LARGE, LAST, OFFER, encode_chunk, encode_head};
 use crate::snapshot::receive::Taken;
 use crate::store::MultiRaft;
@@ -57,8 +57,8 @@ async fn the_limits_can_be_set() {
     let (replica, manager) = (multi.replica(RANGE).unwrap(), &multi.node.snapshots);
     let takes = |from| manager.take(StoreId(from), &offer(&replica, 0), &replica).is_ok();
     assert_eq!([1, 2, 3].map(takes), [true, true, false]);
-    let permits = [&manager.small_permits, &manager.large_permits, &manager.urgent_permits];
-    assert_eq!(permits.map(Semaphore::available_permits), [1, 1, 1]);
+    let permits = [&manager.permits.small, &manager.permits.large, &manager.permits.urgent];
+    assert_eq!(permits.map(|it| it.available_permits()), [1, 1, 1]);
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn a_snapshot_for_a_dead_store_waits_without_a_permit() {
     let (mut sent, mut sending) = (sent_by(&multi), pin!(send_to_store_3(&multi)));
     for _ in 0..10 {
         assert!((&mut sending).now_or_never().is_none());
-        let free = multi.node.snapshots.small_permits.available_permits();
+        let free = multi.node.snapshots.permits.small.available_permits();
         assert_eq!(free, SNAPSHOTS_SENT_MAX, "a snapshot for a dead store took a permit");
         assert!(replica.retention().is_idle() && sent.try_recv().is_err());
         advance(Duration::from_secs(1)).await;
@@ -177,7 +177,7 @@ async fn a_snapshot_for_a_dead_store_waits_without_a_permit() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_that_a_quorum_needs_does_not_wait_for_others() {
     let (multi, _replica, _) = store_with(range_on(3), 2).await;
-    multi.node.snapshots.small_permits.forget_permits(SNAPSHOTS_SENT_MAX);
+    multi.node.snapshots.permits.small.forget_permits(SNAPSHOTS_SENT_MAX);
     let (mut sent, mut sending) = (sent_by(&multi), pin!(send_to_store_3(&multi)));
     for (live, is_offered) in [([2, 3], false), ([3, 3], true)] {
         for _ in 0..15 {
@@ -187,6 +187,29 @@ async fn a_snapshot_that_a_quorum_needs_does_not_wait_for_others() {
         }
         assert_eq!(sent.try_recv().is_ok(), is_offered);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_waits_long_leaves_its_turn_to_a_newer_one() {
+    let (multi, _replica, _) = store_with(range_on(3), 2).await;
+    let permits = &multi.node.snapshots.permits.small;
+    permits.forget_permits(SNAPSHOTS_SENT_MAX);
+    let (mut sent, mut old) = (sent_by(&multi), pin!(send_to_store_3(&multi)));
+    let step = Duration::from_millis(100);
+    for _ in 0..send::QUEUED_MAX.as_millis() / step.as_millis() + 10 {
+        [2, 3].into_iter().for_each(|store| hear(&multi, store));
+        assert!((&mut old).now_or_never().is_none());
+        advance(step).await;
+    }
+    permits.add_permits(1);
+    assert!(old.await.is_err() && sent.try_recv().is_err(), "an old snapshot was sent");
+    assert_eq!(permits.available_permits(), 0, "another snapshot could take the turn");
+    let mut new = pin!(send_to_store_3(&multi));
+    for _ in 0..3 {
+        assert!((&mut new).now_or_never().is_none());
+        advance(step).await;
+    }
+    assert!(sent.try_recv().is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@
 //! * [`inbound`], [`leader_discovery`]: messages from peers.
 //! * [`inspection`]: the state of a replica and recent events, for the console.
 //! * [`journal`]: recent commits, for change feeds.
-//! * [`memory`]: the limits on memory, and its use.
+//! * [`memory`], [`log_budget`]: the limits on memory, and on the disk space of the logs.
 //! * [`ticker`], [`campaign_queue`]: periodic work for all replicas.
 //! * [`watchdog`]: notices when the store is slow or stuck.
 //! * [`removal`], [`consistency_check`], [`replication`]: stale replicas, checksums and replication progress.
@@ -15,6 +15,7 @@ pub(crate) mod inbound;
 pub(crate) mod inspection;
 pub(crate) mod journal;
 pub(crate) mod leader_discovery;
+pub(crate) mod log_budget;
 pub(crate) mod memory;
 pub(crate) mod removal;
 pub(crate) mod replication;

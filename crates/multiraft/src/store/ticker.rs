@@ -20,7 +20,7 @@ use crate::replica::Replica;
 use crate::replica::leader_lease::renew_lease;
 use crate::stall::condition::Condition;
 use crate::store::campaign_queue::{CHECK_PAUSE, CampaignQueue, campaigns};
-use crate::store::{Node, memory, watchdog};
+use crate::store::{Node, log_budget, memory, watchdog};
 
 /// Ticks between two scans of all replicas while nothing changes. With many replicas, [`scan_interval`] stretches this.
 const QUIET_TICKS: u32 = 10;
@@ -158,6 +158,7 @@ fn tick(node: &Arc<Node>, number: u64) {
             replica.quiesce_if_idle(&active);
         }
     }
+    log_budget::enforce(node);
     let mut woken = 0;
     for replica in node.registry.replicas().iter().skip(turn as usize).step_by(IDLE_TURNS as usize)
     {

@@ -14,6 +14,7 @@ mod inspection;
 mod installs;
 mod leadership;
 mod links;
+mod log_budget;
 mod memory;
 mod merges;
 mod namespaces;

@@ -71,6 +71,7 @@ mod outages;
 mod pauses;
 mod plan;
 mod queries;
+mod range_growth;
 mod recovery;
 mod register;
 mod removal;
@@ -302,6 +303,9 @@ impl PlacementDriver {
         }
         if let Err(error) = self.renew_window().await {
             self.log_failure("cannot extend the timestamp window", &error);
+        }
+        if let Err(error) = self.grow_ranges().await {
+            self.log_failure("cannot store the limits of ranges", &error);
         }
         self.advance_gc().await;
         self.drive_merges();

@@ -10,10 +10,11 @@ use cribwork_placement::{
     REPAIR_AFTER_MS, REPLICA_CHANGES_PER_STORE_MAX, ReplicationFactor, Rule, Rules, SLOW_SYNC_MS,
 };
 use cribwork_proto::cribwork::admin::{EtcdSettings, Setting};
-use cribwork_rpc::units::{parse_bool, portable_duration, portable_size};
+use cribwork_rpc::units::{format_size, parse_bool, portable_duration, portable_size};
 use cribwork_rpc::{ServerError, parse_duration, parse_size};
 use cribwork_types::limits::SLOW_REQUEST_MS;
 use cribwork_types::quirk::{Quirk, at_work};
+use cribwork_types::scale::scaled;
 
 const REPLICATION_FACTOR: &str = "replication_factor";
 const REPAIR_AFTER: &str = "repair_after";
@@ -32,7 +33,7 @@ const SHARED_RANGES_MIN: u64 = 16;
 const SPLIT_SIZE: &str = "split_size";
 /// With less, the overhead of a range would outweigh its data.
 const SPLIT_SIZE_MIN: u64 = 1 << 20;
-/// With more, a range could outgrow the snapshot size limit before it is split.
+/// With more, a range could outgrow the snapshots of the first release, and the response to an unlimited scan.
 const SPLIT_SIZE_MAX: u64 = 256 << 20;
 
 /// The default of `split_size`: a larger range is split.
@@ -48,6 +49,11 @@ pub const SPLIT_ROWS: u64 = 2_500_000;
 /// entries each batch many commands. Moving half of a range to another node only pays off once the range uses most of a
 /// node's capacity.
 pub const SPLIT_LOAD: u64 = 20_000;
+
+/// A hidden setting: the factor by which the defaults of `split_size` and `split_rows` have grown with the stores.
+const GROWTH: &str = "range_growth";
+/// The largest factor. A terabyte then has 400 to 800 ranges.
+pub(super) const GROWTH_MAX: u64 = 10;
 
 const SPLIT_ROWS_NAME: &str = "split_rows";
 /// With less, the overhead of a range would outweigh its data.
@@ -142,7 +148,10 @@ const ALL: [(&str, &str); 20] = [
         SHARED_RANGES,
         "Ranges that two nodes share before replicas spread to further nodes. More makes writes cheaper, fewer makes repair faster; 16 or more, 0 to disregard it.",
     ),
-    (SPLIT_SIZE, "Uncompressed size above which a range is split automatically; 1MiB to 256MiB."),
+    (
+        SPLIT_SIZE,
+        "Uncompressed size above which a range is split automatically; 1MiB to 256MiB. While unset, it grows with the stores.",
+    ),
     (
         SPLIT_ROWS_NAME,
         "Rows (raw values and versions) above which a range is split automatically; 1000 or more.",
@@ -348,6 +357,23 @@ impl Settings {
         Some(ClientRetention { age_ms: age_ms.parse().ok()?, until_ms: until_ms.parse().ok()? })
     }
 
+    /// Returns a copy with another factor for the default limits of ranges.
+    pub(super) fn with_growth(&self, factor: u64) -> Self {
+        let mut set = self.set.clone();
+        set.insert(GROWTH.to_owned(), factor.to_string());
+        Self { set }
+    }
+
+    /// The stored factor, also while it has no effect.
+    pub(super) fn growth(&self) -> u64 {
+        self.set.get(GROWTH).and_then(|it| it.parse().ok()).unwrap_or(1).clamp(1, GROWTH_MAX)
+    }
+
+    /// The factor in effect. A `split_size` that is set keeps the other limits from growing too.
+    fn growth_in_effect(&self) -> u64 {
+        if self.set.contains_key(SPLIT_SIZE) { 1 } else { self.growth() }
+    }
+
     /// True if an administrator has set `gc_life_time`.
     pub(super) fn has_gc_life_time(&self) -> bool {
         self.set.contains_key(GC_LIFE_TIME)
@@ -376,11 +402,14 @@ impl Settings {
             MOVES_PER_STORE => REPLICA_CHANGES_PER_STORE_MAX.to_string(),
             SENDS_PER_STORE => ExtraPolicy::default().sends_per_store_max.to_string(),
             SHARED_RANGES => ExtraPolicy::default().shared_ranges_max.to_string(),
-            SPLIT_SIZE => format!("{}MiB", SPLIT_SIZE_BYTES >> 20),
-            SPLIT_ROWS_NAME => SPLIT_ROWS.to_string(),
+            SPLIT_SIZE => format_size(self.growth_in_effect() * scaled(SPLIT_SIZE_BYTES)),
+            SPLIT_ROWS_NAME => (self.growth_in_effect() * scaled(SPLIT_ROWS)).to_string(),
             SPLIT_LOAD_NAME => SPLIT_LOAD.to_string(),
             MERGE => ON.to_owned(),
-            MERGE_BELOW => format!("{}MiB", MERGE_BELOW_BYTES >> 20),
+            MERGE_BELOW if self.growth_in_effect() > 1 => {
+                format_size(self.split_size_bytes() / MERGE_PART_MAX)
+            }
+            MERGE_BELOW => format_size(scaled(MERGE_BELOW_BYTES)),
             MERGE_AFTER => format!("{}m", MERGE_AFTER_MS / 60_000),
             COLD_AFTER_NAME => format!("{}m", QUIESCE_AFTER.as_secs() / 60),
             GC_LIFE_TIME => format!("{}m", GC_LIFE_TIME_DEFAULT.as_secs() / 60),

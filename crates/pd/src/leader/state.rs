@@ -191,6 +191,8 @@ pub(super) struct LeaderState {
     pub(super) schedule_at: Duration,
     /// Locked while ranges are being split at the bounds of rules.
     pub(super) rule_splits: Arc<tokio::sync::Mutex<()>>,
+    /// When the limits of ranges are next compared with the data, by the runtime clock.
+    pub(super) growth_at: Duration,
     /// A pass is running.
     pub(super) is_planning: bool,
     pub(super) planner: Arc<Mutex<Planner>>,
@@ -258,6 +260,7 @@ impl LeaderState {
             scattering: Scattering::default(),
             schedule_at: Duration::ZERO,
             rule_splits: Arc::default(),
+            growth_at: Duration::ZERO,
             is_planning: false,
             planner: Arc::new(Mutex::new(planner)),
         }

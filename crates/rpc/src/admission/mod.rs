@@ -201,7 +201,7 @@ impl Default for Limits {
         Self {
             requests_max: 16_384,
             request_bytes_max: 512 << 20,
-            // The largest `split_size` and a quarter more.
+            // The `split_size` of a small store, and a quarter more.
             response_bytes_max: 320 << 20,
             response_memory_max: 640 << 20,
         }

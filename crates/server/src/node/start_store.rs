@@ -120,7 +120,7 @@ pub(crate) async fn start(
     start_expiry(node, &parts);
     let etcd = start_etcd(node, &identity, &parts, elections);
     let heartbeat = start_heartbeat(node, &identity, &parts, &etcd);
-    let checker = start_consistency_checker(node, &identity, &parts);
+    let checker = start_consistency_checker(node, &identity, &parts, heartbeat.sizes());
     let Started { multi, pd, ranges, writer, .. } = parts;
     let running = RunningStore {
         identity,
@@ -365,8 +365,10 @@ fn start_consistency_checker(
     node: &NodeState,
     identity: &StoreIdentity,
     parts: &Started,
+    sizes: &Arc<RangeSizes>,
 ) -> Arc<ConsistencyChecker> {
     let checker = ConsistencyChecker::new(ConsistencyParts {
+        sizes: sizes.clone(),
         store: identity.store,
         cluster: identity.cluster,
         multi: parts.multi.clone(),

@@ -40,7 +40,7 @@ fn split_by_size(node: &TestNode, left: &Arc<Replica>) {
         state.runtime.clone(),
         SplitCheckMetrics::default(),
     );
-    checker.set_limit(size_bytes / 2);
+    checker.set_limits(cribwork_engine::summary::Size { bytes: size_bytes / 2, rows: 0 });
     assert_eq!(node.wait(checker.split(left)).len(), 2);
 }
 

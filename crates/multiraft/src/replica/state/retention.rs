@@ -1,14 +1,21 @@
-//! [`LogRetention`]: the snapshots in flight that hold back log compaction, and the limit that overrides them.
+//! [`LogRetention`]: what holds back the compaction of a log, and the limits that override it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use cribwork_types::{ReplicaDescriptor, ReplicaId};
 use parking_lot::Mutex;
 
+use crate::context::budget::{Budget, Charge};
+
 /// The log retention state of one replica.
-#[derive(Default)]
 pub(crate) struct LogRetention {
+    /// The log's part of the store's budget. It stays while the replica is quiesced.
+    charge: Charge,
+    /// The estimated size of the range's data, in bytes; 0 until it is known.
+    data_bytes: AtomicU64,
+    /// True if the log was compacted past the members that are absent now, so that they need a snapshot anyway.
+    has_passed_absent: AtomicBool,
     /// A member that needs an entry below this index gets a snapshot instead. 0 unless the log is far too long.
     floor: AtomicU64,
     /// The number of snapshots being sent.
@@ -22,6 +29,49 @@ pub(crate) struct LogRetention {
 }
 
 impl LogRetention {
+    pub(crate) fn new(budget: &Budget) -> Self {
+        Self {
+            charge: budget.charge(0),
+            data_bytes: AtomicU64::new(0),
+            has_passed_absent: AtomicBool::new(false),
+            floor: AtomicU64::new(0),
+            sending: AtomicU32::new(0),
+            allowance: AtomicU64::new(0),
+            progress: Mutex::default(),
+            checked_index: AtomicU64::new(0),
+        }
+    }
+
+    /// The size of the log as the store's budget counts it.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.charge.bytes() as u64
+    }
+
+    pub(crate) fn set_log_bytes(&self, bytes: u64) {
+        self.charge.set(bytes as usize);
+    }
+
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.data_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_data_bytes(&self, bytes: u64) {
+        self.data_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_passed_absent(&self) -> bool {
+        self.has_passed_absent.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_passed_absent(&self, has_passed: bool) {
+        self.has_passed_absent.store(has_passed, Ordering::Relaxed);
+    }
+
+    /// True if a snapshot has left its queue, and is on its way.
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.progress.lock().values().any(|progress| progress.sent_bytes > 0)
+    }
+
     /// Retains the log for a snapshot to `target`, until [`Self::end_snapshot`].
     pub(crate) fn begin_snapshot(&self, target: ReplicaId) {
         self.sending.fetch_add(1, Ordering::Relaxed);
