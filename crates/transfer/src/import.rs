@@ -1,7 +1,7 @@
 //! Writes the rows of a file to the cluster.
 //!
 //! A dedicated thread reads and parses the next batch while the current one is written. Batches are written in order,
-//! so the last line for a key wins, and after a failure the written rows are a prefix of the input.
+//! so the last line for a key wins, and after a failure only the last batch may be partly written.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::input::{BAD_INPUT, Source};
 use crate::{Api, Family, ImportOptions, Observer, TransferError};
 
 /// A batch is full at either limit.
-const BATCH_ROWS_MAX: usize = 8192;
+const BATCH_ROWS_MAX: usize = 32_768;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 const QUEUED_BATCHES_MAX: usize = 1;
 
@@ -60,7 +60,7 @@ impl Import<'_> {
             if let Some(client) = self.client
                 && let Err(error) = self.write_batch(client, &batch).await
             {
-                return Err(write_failure(error, self.api, &batch.lines, rows));
+                return Err(write_failure(error, &batch.lines, rows));
             }
             rows += batch.rows.len() as u64;
             observer.advance(batch.rows.len() as u64, 0);
@@ -173,8 +173,8 @@ fn with_family(row: Row, api: Api) -> Result<(Family, Row), Problem> {
 }
 
 /// Says which rows are written. `lines` are those of the batch that has failed, and `before` rows precede it.
-fn write_failure(error: BulkError, api: Api, lines: &[u64], before: u64) -> TransferError {
-    let BulkError::Refused { row, error } = error else {
+fn write_failure(error: BulkError, lines: &[u64], before: u64) -> TransferError {
+    let BulkError::Refused { row, may_have_later_rows, error } = error else {
         let failure = TransferError::from(ClientError::from(error));
         let (first, count, written) = (lines[0], lines.len(), written(before));
         let message = format!(
@@ -186,8 +186,7 @@ fn write_failure(error: BulkError, api: Api, lines: &[u64], before: u64) -> Tran
     };
     let (line, written) = (lines[row], written(before + row as u64));
     let mut message = format!("line {line}: {error}; {written}");
-    // Each range takes or refuses its own part of a raw batch.
-    if let Some(last) = lines[row + 1..].last().filter(|_| api != Api::Txn) {
+    if let Some(last) = lines[row + 1..].last().filter(|_| may_have_later_rows) {
         message += &format!(", and later rows up to line {last} may be");
     }
     TransferError { message, ..TransferError::from(error) }

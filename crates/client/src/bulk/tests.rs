@@ -62,6 +62,22 @@ async fn a_late_transaction_overwrites_nothing_and_needs_no_split() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_batch_commits_without_locks_and_its_last_row_for_a_key_wins() {
+    let cluster = Cluster::new(&["3000"]);
+    let client = cluster.client().await;
+    let row = |number: u32| BulkRow { key: format!("{number:04}").into(), ..put("", "new") };
+    let mut rows = vec![put("0001", "old"), put("9998", "old")];
+    rows.extend((0..9999).rev().map(row));
+    rows.push(delete("0000"));
+    BulkWriter::new(&client, false).write(&rows).await.unwrap();
+    assert_eq!((cluster.sent("Prewrite"), cluster.sent("Commit")), (3, 0));
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    let pairs = snapshot.scan(KeyRange::all(), 10_000).await.unwrap();
+    assert_eq!((pairs.len(), &pairs[0].0[..]), (9998, &b"0001"[..]));
+    assert!(pairs.iter().all(|(_, value)| value == "new"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_range_of_a_lost_request_is_split_and_only_once() {
     let cluster = Cluster::new(&["m"]);
     let client = cluster.client().await;
@@ -134,7 +150,7 @@ async fn a_refused_row_is_named_and_the_rows_before_it_are_written() {
     let large = BulkRow { value: Some(vec![0; VALUE_BYTES_MAX + 1].into()), ..delete("d") };
     let rows = [put("a", "1"), put("b", "1"), put("c", "1"), large, put("a", "2")];
     let outcome = BulkWriter::new(&client, false).write(&rows).await;
-    let Err(BulkError::Refused { row: 3, error }) = outcome else { panic!("{outcome:?}") };
+    let Err(BulkError::Refused { row: 3, error, .. }) = outcome else { panic!("{outcome:?}") };
     assert!(error.to_string().contains(r#"cannot write the key "d""#), "{error}");
     assert_eq!(contents(&client, false).await, "a=1 b=1 c=1");
 }

@@ -1,16 +1,19 @@
 //! [`BulkWriter`], its rows and its errors.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cribwork_types::expiry;
 use cribwork_types::tuple_text::Quoted;
+use futures_util::{StreamExt, stream};
 
-use super::Retry;
 use super::raw::{self, Change};
+use super::{Retry, parts};
 use crate::channel::is_connection_code;
 use crate::raw::seconds;
+use crate::routing::send::PARALLEL_MAX;
 use crate::{Client, ClientError, Isolation, TransactOptions, Transaction, TransactionOptions};
 
 /// When a key expires. Only [`Self::Deadline`] applies to a transactional key, and only the others to a raw one.
@@ -43,10 +46,12 @@ pub struct BulkRow {
 /// Why a batch was not written completely.
 #[derive(Debug, PartialEq, Eq)]
 pub enum BulkError {
-    /// The store refuses one row. The rows before it are written, and later raw rows may be.
+    /// The store refuses one row. The rows before it are written.
     Refused {
         /// The index of the row.
         row: usize,
+        /// Later rows may be written too, because each range takes or refuses its own part.
+        may_have_later_rows: bool,
         /// Names the key and the cause.
         error: ClientError,
     },
@@ -101,29 +106,62 @@ impl BulkWriter {
     /// # Errors
     /// [`BulkError`].
     pub async fn write(&self, rows: &[BulkRow]) -> Result<(), BulkError> {
+        let is_divided = !self.is_raw && parts::should_divide(rows);
+        if is_divided {
+            match self.commit_in_parts(rows).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => return Err(BulkError::Superseded),
+                Err(error) if !is_refusal(&error) => return Err(BulkError::Failed(error)),
+                Err(_) => {}
+            }
+        }
         let (mut done, mut rows_max) = (0, rows.len());
         while done < rows.len() {
             let part = &rows[done..rows.len().min(done + rows_max)];
             let client = self.client.within(self.timeout);
-            let retry = Retry::before(&*client.core().runtime, client.core().deadline());
-            match retry.run(|| self.attempt(&client, part)).await {
+            match retry(&client).run(|| self.attempt(&client, part)).await {
                 Ok(true) => done += part.len(),
                 Ok(false) => return Err(BulkError::Superseded),
                 Err(error) if !is_refusal(&error) => return Err(BulkError::Failed(error)),
                 Err(_) if part.len() > 1 => rows_max = part.len().div_ceil(2),
                 Err(error) => {
                     let error = naming(&part[0].key, error);
-                    return Err(BulkError::Refused { row: done, error });
+                    let may_have_later_rows = self.is_raw || is_divided;
+                    return Err(BulkError::Refused { row: done, may_have_later_rows, error });
                 }
             }
         }
         Ok(())
     }
 
+    /// Commits each part by itself. It waits for all of them, so that none can overwrite a later write. Returns false if
+    /// the guard has another value.
+    async fn commit_in_parts(&self, rows: &[BulkRow]) -> Result<bool, ClientError> {
+        let client = &self.client.within(self.timeout);
+        let parts = retry(client).run(|| parts::divide(client.core(), rows)).await?;
+        let has_failed = &AtomicBool::new(false);
+        let commit = |index: usize| {
+            let part = &parts[index];
+            async move {
+                if has_failed.load(Ordering::Relaxed) {
+                    return Ok(true);
+                }
+                let outcome = retry(client).run(|| self.commit(client, part)).await;
+                has_failed.fetch_or(outcome != Ok(true), Ordering::Relaxed);
+                outcome
+            }
+        };
+        let commits = stream::iter(0..parts.len()).map(commit).buffer_unordered(PARALLEL_MAX);
+        let outcomes = commits.collect::<Vec<_>>().await;
+        // After a refusal the caller writes again, which an unknown outcome must prevent.
+        let failures = outcomes.into_iter().filter(|outcome| *outcome != Ok(true));
+        failures.min_by_key(|outcome| outcome.as_ref().is_err_and(is_refusal)).unwrap_or(Ok(true))
+    }
+
     /// Returns false if the guard has another value.
     async fn attempt(&self, client: &Client, rows: &[BulkRow]) -> Result<bool, ClientError> {
         if !self.is_raw {
-            return self.commit(client, rows).await;
+            return self.commit(client, &Vec::from_iter(rows)).await;
         }
         if self.guard.is_some() && !self.holds_guard(&client.begin().await?).await? {
             return Ok(false);
@@ -139,7 +177,7 @@ impl BulkWriter {
         Ok(transaction.get(key.clone()).await?.as_ref() == Some(value))
     }
 
-    async fn commit(&self, client: &Client, rows: &[BulkRow]) -> Result<bool, ClientError> {
+    async fn commit(&self, client: &Client, rows: &[&BulkRow]) -> Result<bool, ClientError> {
         let is_guarded = self.guard.is_some();
         let isolation = if is_guarded { Isolation::Serializable } else { Isolation::Snapshot };
         let options = TransactOptions {
@@ -167,6 +205,11 @@ impl BulkWriter {
         };
         Ok(client.transact(options, body).await?.value)
     }
+}
+
+/// The attempts at one batch, within the deadline of `client`.
+fn retry(client: &Client) -> Retry<'_> {
+    Retry::before(&*client.core().runtime, client.core().deadline())
 }
 
 /// The last row of each key, by column family and by whether it is a put.

@@ -3,6 +3,7 @@
 //! - `commit`: the second phase of two-phase commit.
 //! - `rollback`: rollback and cleanup.
 //! - `prewrite`: the first phase, async commit and 1PC.
+//! - `empty_span`: a prewrite of many keys that finds no rows among them.
 //! - `pessimistic`: pessimistic locks.
 //! - `check_status`: the status and TTL of a transaction.
 //! - `secondaries`: the status of an async commit.
@@ -12,6 +13,7 @@
 
 pub(crate) mod check_status;
 pub(crate) mod commit;
+mod empty_span;
 pub(crate) mod pessimistic;
 pub(crate) mod prewrite;
 pub(crate) mod records;

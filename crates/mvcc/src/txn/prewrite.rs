@@ -8,6 +8,7 @@ use cribwork_types::limits::SHORT_VALUE_BYTES_MAX;
 use cribwork_types::{Cf, Timestamp, WriteBatch, key, mutant};
 
 use super::commit::put_commit;
+use super::empty_span;
 use crate::reader::versions::{KeyHistory, TxnRecord, Versions, load_lock, versioned};
 use crate::record::stored::Stored;
 use crate::{
@@ -167,6 +168,7 @@ pub fn prewrite_expiring(
     max_commit_ts: Timestamp,
     expiries: &BTreeMap<Bytes, Expiry>,
 ) -> Result<PrewriteOutcome, MvccError> {
+    let view = empty_span::view_for(view, &params.mutations)?;
     let keys = params.mutations.iter().map(|mutation| &mutation.key[..]);
     let mut versions = Versions::of(view, keys);
     let mut locked = Vec::new();
