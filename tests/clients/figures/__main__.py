@@ -7,7 +7,7 @@ from pathlib import Path
 
 from figures.report import FIGURES, report
 
-MODULES = ("data", "faults", "gateway", "growth", "ranges", "regions", "security")
+MODULES = ("data", "faults", "gateway", "growth", "ranges", "regions", "security", "terabyte")
 # These import packages that install.sh must install first, with these arguments.
 INSTALLED = {"console": ["console"], "formats": ["data"], "scans": [], "stall": ["juicefs"]}
 

@@ -4,6 +4,7 @@ import filecmp
 import json
 import os
 import random
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -71,6 +72,27 @@ def export(directory: Path) -> Outcome:
             are_equal &= filecmp.cmp(original, source, shallow=False)
     rss = max(it["rss_mib"] for it in commands.values())
     return are_equal and rss < 200, {"mib": mib, "rows": rows, "equal": are_equal, "rss_mib": rss, "commands": commands}
+
+
+@figure("ranges whose values expire tomorrow quiesce, and stay so")
+def deadlines(directory: Path) -> Outcome:
+    ranges, rows = setting("RANGES", 10_000), directory / "rows.jsonl"
+    with running(directory, ranges=ranges, patience=600) as nodes:
+        nodes.configure(cold_after="10s")
+        tomorrow_ms = round((time.time() + 86_400) * 1000)
+        # A key that extends a range's start lies in that range.
+        keys = [f"{it['start_hex'][:16]}ff" for it in nodes.ask("ranges")]
+        rows.write_text("".join(f'{{"key_hex":"{it}","value":"v","deadline_ms":{tomorrow_ms}}}\n' for it in keys))
+        nodes.ask("txn", "import", rows)
+        nodes.wait_until_quiesced(ranges)
+        before, begun, cpu = nodes.metric("raft_gone_cold_total"), time.monotonic(), nodes.cpu_seconds()
+        active = []
+        while time.monotonic() < begun + setting("IDLE_SECONDS", 70):
+            active.append(nodes.active())
+            time.sleep(2)
+        measured = {"ranges": ranges, "active_max": max(active), "woken": nodes.metric("raft_gone_cold_total") - before}
+        measured["cpu_percent"] = round((nodes.cpu_seconds() - cpu) / (time.monotonic() - begun) * 100)
+    return measured["woken"] + measured["active_max"] <= 12 + 3 * ranges // 100, measured
 
 
 def lines_of(feed: Process, field: str) -> int:

@@ -63,6 +63,11 @@ class Nodes(Cluster):
         self.flags = flags
         self.loads = ExitStack()
         self.init_ms = 0
+        # The divisor of the scale model.
+        self.scale = 1
+
+    def settings(self, store: int) -> dict[str, str]:
+        return super().settings(store) | {"CRIBWORK_SCALE": str(self.scale)}
 
     def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
         super().start(store, binary, self.flags)
@@ -109,10 +114,13 @@ class Nodes(Cluster):
     def run(self, seconds: float, words: str, *more: object) -> Any:
         return self.begin(seconds, words, *more).result()
 
-    def run_go(self, seconds: float, words: str) -> Any:
-        """Run an action of the load that uses client-go."""
+    def begin_go(self, seconds: float, words: str) -> Load:
+        """Start an action of the load that uses client-go."""
         command = [go_program(), *words.split(), "-endpoints", self.endpoints, "-duration", f"{seconds}s"]
-        with Load([*command, "-log", self.directory / "client.log"], self.directory, seconds) as load:
+        return Load([*command, "-log", self.directory / "client.log"], self.directory, seconds)
+
+    def run_go(self, seconds: float, words: str) -> Any:
+        with self.begin_go(seconds, words) as load:
             return load.result()
 
     def fill(self, seconds: float, flags: str) -> Any:
@@ -198,11 +206,12 @@ def running(
     binary: str | None = None,
     certificates: Path | None = None,
     patience: float = PATIENCE,
+    scale: int = 1,
 ) -> Iterator[Nodes]:
     """Run a new cluster below `directory`. Its data is removed at the end, unless something has failed."""
     tls = ["--certs-dir", str(certificates)] if certificates else []
     nodes = Nodes(Path(tempfile.mkdtemp(dir=directory)), count, [*flags, *tls], binary)
-    nodes.global_flags, nodes.patience = tls, patience
+    nodes.global_flags, nodes.patience, nodes.scale = tls, patience, scale
     with started(nodes, ranges), nodes.loads:
         nodes.init_ms += now_ms()
         yield nodes

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Bytes freed per step, and the pause after each step: at most 200 MiB/s.
 const STEP_BYTES: u64 = 2 << 20;
@@ -53,17 +53,19 @@ struct Files {
     held: BTreeMap<u64, File>,
     /// Unlinked files, with their remaining sizes.
     waiting: VecDeque<(File, u64)>,
+    /// When the directory had last changed before each of the last two scans.
+    changed_at: [Option<SystemTime>; 2],
 }
 
 impl Files {
     fn new(dir: PathBuf) -> Self {
-        Self { dir, held: BTreeMap::new(), waiting: VecDeque::new() }
+        Self { dir, held: BTreeMap::new(), waiting: VecDeque::new(), changed_at: [None; 2] }
     }
 
     /// `wait` sleeps, and returns whether the store is still open.
     fn run(mut self, wait: impl Fn(Duration) -> bool) {
         while wait(if self.waiting.is_empty() { SCAN_INTERVAL } else { Duration::ZERO }) {
-            if !self.has_free_space() || self.scan().is_err() {
+            if !self.has_free_space() || (self.may_have_changed() && self.scan().is_err()) {
                 self = Self::new(self.dir);
             }
             for _ in 0..STEPS_PER_SCAN {
@@ -72,6 +74,15 @@ impl Files {
                 }
             }
         }
+    }
+
+    /// Spares an idle store the listing of its files, which may be tens of thousands. The time of a directory is coarse,
+    /// so one scan may miss a change that leaves it the same.
+    fn may_have_changed(&mut self) -> bool {
+        let now = fs::metadata(&self.dir).and_then(|dir| dir.modified()).ok();
+        let is_unchanged = now.is_some() && self.changed_at == [now; 2];
+        self.changed_at = [self.changed_at[1], now];
+        !is_unchanged
     }
 
     fn has_free_space(&self) -> bool {
@@ -169,6 +180,17 @@ mod tests {
         while files.truncate_step() {}
         assert_eq!(pieces(), [1, 1, 3, 3, 3, 3], "the last piece goes when the file is closed");
         assert!(files.held.keys().eq(&[5]));
+    }
+
+    #[test]
+    fn a_directory_is_scanned_twice_after_a_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = Files::new(dir.path().to_owned());
+        for seconds in [1, 2] {
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+            File::open(dir.path()).unwrap().set_modified(time).unwrap();
+            assert_eq!([(); 3].map(|()| files.may_have_changed()), [true, true, false]);
+        }
     }
 
     #[test]

@@ -85,13 +85,18 @@ func fillWith(o options, write func(ctx context.Context, keys, values [][]byte) 
 		if len(keys) == 0 {
 			return 0, nil
 		}
-		err := write(ctx, keys, values)
-		for left := repeatsMax; left > 0 && err != nil && strings.Contains(err.Error(), "undetermined"); left-- {
-			fmt.Fprintln(os.Stderr, "load: repeating a write:", err)
-			err = write(ctx, keys, values)
-		}
-		return len(keys), err
+		return len(keys), repeated(func() error { return write(ctx, keys, values) })
 	})
+}
+
+// repeated calls write again while its outcome is unknown.
+func repeated(write func() error) error {
+	err := write()
+	for left := repeatsMax; left > 0 && err != nil && strings.Contains(err.Error(), "undetermined"); left-- {
+		fmt.Fprintln(os.Stderr, "load: repeating a write:", err)
+		err = write()
+	}
+	return err
 }
 
 func get(o options) (*report, error) {

@@ -6,6 +6,7 @@
 //
 //	fill        writes every key once
 //	get, put    read or write random keys for the duration
+//	overwrite   writes random keys for the duration; see also -txn, -rate and -suffix
 //	count       scans the raw keys of the prefix, and checks that they ascend
 //	transfer    moves money between -keys accounts for the duration, and checks the total; see also -client
 //	stock       writes the rows that orders read
@@ -40,8 +41,8 @@ import (
 
 type options struct {
 	endpoints                         []string
-	prefix, shape, client             string
-	first, keys, step                 int
+	prefix, suffix, shape, client     string
+	first, keys, step, rate           int
 	valueBytes, batch, workers, pid   int
 	isTransactional, scansBeforeStart bool
 	duration, ttl, pause              time.Duration
@@ -49,7 +50,7 @@ type options struct {
 
 var actions = map[string]func(options) (*report, error){
 	"fill": fill, "get": get, "put": put, "count": count, "transfer": transfer, "timestamps": timestamps,
-	"stock": stock, "order": order, "split": split,
+	"stock": stock, "order": order, "split": split, "overwrite": overwrite,
 }
 
 func main() {
@@ -78,7 +79,9 @@ func run(arguments []string) error {
 	flags.IntVar(&o.first, "first", 0, "fill: the number of the first key to write")
 	flags.IntVar(&o.step, "step", 1, "fill: the distance between the numbers of two keys")
 	flags.IntVar(&o.batch, "batch", 1, "fill: keys in each call")
-	flags.BoolVar(&o.isTransactional, "txn", false, "fill: write in transactions")
+	flags.BoolVar(&o.isTransactional, "txn", false, "fill, overwrite: write in transactions")
+	flags.IntVar(&o.rate, "rate", 0, "overwrite: the most puts each second; 0 for no limit")
+	flags.StringVar(&o.suffix, "suffix", "", "overwrite: the end of every key")
 	flags.BoolVar(&o.scansBeforeStart, "scan-first", false, "get, put: scan the prefix first")
 	flags.IntVar(&o.valueBytes, "value", 128, "the size of a value")
 	flags.IntVar(&o.workers, "workers", 16, "calls in flight")
