@@ -15,7 +15,7 @@ use crate::input::{BAD_INPUT, Source};
 use crate::{Api, Family, ImportOptions, Observer, TransferError};
 
 /// A batch is full at either limit.
-const BATCH_ROWS_MAX: usize = 32_768;
+const BATCH_ROWS_MAX: usize = 8192;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 const QUEUED_BATCHES_MAX: usize = 1;
 
