@@ -186,6 +186,15 @@ async fn decide(
     }
 }
 
+/// Prepares the search for a receipt by a call that has found a conflict in another range. Another call with that
+/// receipt may still arrive. Without this, it could commit in one round below the conflicting change, and not see it.
+async fn exclude_earlier_commits(scheduler: &Scheduler) -> Result<(), Failure> {
+    if mutant!("repeat-commits-below-conflict") {
+        return Ok(());
+    }
+    scheduler.raise_max_ts(scheduler.new_timestamp().await?).await
+}
+
 impl Command for OneShotRequest {
     fn must_finish(&self) -> bool {
         true
@@ -213,9 +222,11 @@ impl Command for OneShotRequest {
         let context = self.0.context.take();
         scheduler.sync_max_ts(context.as_ref()).await?;
         let keys = txn.steps.iter().map(|step| &step.key);
-        if gives_way {
+        if txn.repeatable.is_some_and(|it| it.only_looks) {
+            exclude_earlier_commits(scheduler).await?;
+        } else if gives_way {
             give_way_to_older(scheduler, context.as_ref(), txn.start_ts, keys)?;
-        } else if !txn.repeatable.is_some_and(|it| it.only_looks) {
+        } else {
             yield_to_older(scheduler, context.as_ref(), origin, txn.start_ts, keys).await?;
         }
         let mut fallback = None;

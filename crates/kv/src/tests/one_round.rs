@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use cribwork_proto::cribwork::steps::{Part, Step};
 use cribwork_proto::kvrpcpb::*;
 use cribwork_proto::read_check::{Checked, RemoteCheck};
 use cribwork_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -12,7 +13,7 @@ use cribwork_types::{FeatureLevel, Runtime, Timestamp};
 use parking_lot::Mutex;
 
 use crate::RemoteReads;
-use crate::testing::{HIGH, LOW, Node};
+use crate::testing::{HIGH, LOW, Node, TIMESTAMPS};
 
 const START: u64 = Timestamp::new(10, 0).get();
 
@@ -87,6 +88,31 @@ async fn a_declined_or_late_check_leaves_locks_that_no_repeat_commits() {
         assert_eq!(node.call(prewrite(&node)).await.one_pc_commit_ts, 0);
         assert!(response.errors.is_empty() && is_locked(&node).await);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_call_commits_below_a_conflict_that_another_has_reported() {
+    let (node, _) = start(Duration::ZERO, Checked::Unchanged).await;
+    node.service.scheduler.sync_max_ts(node.context(LOW).as_ref()).await.unwrap();
+    // Another store has committed the conflicting change, so this one does not know its timestamp.
+    node.advance_oracle(TIMESTAMPS.get() + 1_000);
+    let changed_at = node.service.scheduler.new_timestamp().await.unwrap();
+    let mut search = cribwork_proto::one_shot::prewrite(Part {
+        steps: vec![Step { key: "b".into(), ..Default::default() }],
+        read_ts: START,
+        receipt: vec![7; 16].into(),
+        only_receipt: true,
+        ..Default::default()
+    });
+    search.context = node.context(LOW);
+    search.start_version = START + 1;
+    search.try_one_pc = true;
+    match node.service.execute(Cmd::Prewrite(search)).await {
+        Reply::Prewrite(response) => assert_eq!(response.one_shot.unwrap().failure, None),
+        other => panic!("{other:?}"),
+    }
+    let commit_ts = node.call(prewrite(&node)).await.one_pc_commit_ts;
+    assert!(commit_ts > changed_at.get(), "it committed below the conflict");
 }
 
 #[tokio::test(start_paused = true)]
