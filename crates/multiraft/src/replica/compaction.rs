@@ -13,9 +13,9 @@
 
 use std::sync::Arc;
 
-use cribwork_types::ReplicaDescriptor;
 use cribwork_types::quirk::fires;
 use cribwork_types::scale::scaled;
+use cribwork_types::{ReplicaDescriptor, mutant};
 
 use crate::replica::Replica;
 use crate::replica::instance::ActiveInstance;
@@ -90,6 +90,24 @@ impl Replica {
         self.start_compaction(active, upto);
     }
 
+    /// Compacts the log that a follower has kept for a returned member, once that has had its time. The replica may have
+    /// quiesced meanwhile. Returns true if it does so.
+    pub(crate) fn release_kept_log(self: &Arc<Self>) -> bool {
+        let is_due = self.retention.end_catch_up(self.context.runtime.now())
+            && self.retention.log_bytes() >= scaled(COMPACTED_BYTES_MIN);
+        if is_due {
+            let replica = self.clone();
+            self.context.runtime.spawn(Box::pin(async move {
+                match replica.instance().await {
+                    Ok(_) if replica.leadership.is_elected() || replica.has_absent_member() => {}
+                    Ok(active) => replica.start_compaction(active, replica.applied_index()),
+                    Err(error) => error.log(replica.range_id(), "cannot compact the log"),
+                }
+            }));
+        }
+        is_due
+    }
+
     fn start_compaction(&self, active: Arc<ActiveInstance>, upto: u64) {
         self.context.metrics.log_cuts.inc();
         self.context.runtime.spawn(Box::pin(async move { active.raft.compact_log(upto).await }));
@@ -102,6 +120,8 @@ impl Replica {
     /// On a `periodic` check, the index that was applied at the previous one, a second ago or more, if all members were
     /// live then and are now. A follower, which may lead next, relies on the delay. A leader lowers the index to what
     /// all members have, so with a large log it needs no delay. Absent members that need a snapshot do not count.
+    ///
+    /// A follower cannot see how far a returned member has caught up, so it keeps its log for some time.
     fn replicated_prefix(&self, active: &ActiveInstance, periodic: bool) -> Option<u64> {
         let leads = self.leadership.is_elected();
         let is_urgent = leads && active.log.unpurged_bytes() >= scaled(LARGE_LOG_BYTES);
@@ -113,7 +133,10 @@ impl Replica {
         let has_passed_absent = self.retention.has_passed_absent();
         let members = range.replicas.iter().filter(|it| !has_passed_absent || is_live(it));
         let all_live = members.clone().all(is_live);
-        let applied = if all_live { self.applied_index() } else { 0 };
+        let is_needed = self.retention.observe_absence(!all_live, self.context.runtime.now());
+        let is_kept =
+            if leads || mutant!("follower-forgets-absence") { !all_live } else { is_needed };
+        let applied = if is_kept { 0 } else { self.applied_index() };
         let delayed = if periodic { active.advance_compactable(applied) } else { 0 };
         let upto = if is_urgent { applied } else { delayed };
         let matched = members.map(|member| active.raft.matched(member.id));

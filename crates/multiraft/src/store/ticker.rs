@@ -164,6 +164,7 @@ fn tick(node: &Arc<Node>, number: u64) {
     {
         replica.check_rest();
         woken += usize::from(woken < WOKEN_MAX && replica.wake_for_uninformed());
+        woken += usize::from(woken < WOKEN_MAX && replica.release_kept_log());
     }
 }
 

@@ -80,3 +80,22 @@ async fn the_logs_of_an_earlier_process_count() {
     multi.measure_logs();
     assert_eq!(multi.log_bytes() / MIB, 6);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_keeps_its_log_while_a_returned_member_may_be_catching_up() {
+    let (mut cluster, down, engine) = one_down(100 * MIB).await;
+    for _ in 0..6 {
+        write(&cluster, 1).await;
+    }
+    let leader = cluster.leader(RANGE).await;
+    let home = leader.descriptor().replica(leader.replica_id()).unwrap().store;
+    let follower = stores().into_iter().find(|store| ![home, down].contains(store)).unwrap();
+    drop(leader);
+    cluster.boot(down, engine);
+    cluster.put(RANGE, "key", "value").await;
+    pass(Duration::from_secs(20)).await;
+    let kept = || cluster.nodes[&follower].multi.log_bytes() / MIB;
+    assert_eq!(kept(), 6, "as the next leader, the follower would have to send a snapshot");
+    pass(Duration::from_secs(90)).await;
+    assert!(eventually(|| kept() == 0).await, "the follower keeps its log for ever");
+}

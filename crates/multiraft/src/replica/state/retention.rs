@@ -2,11 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
 use cribwork_types::{ReplicaDescriptor, ReplicaId};
 use parking_lot::Mutex;
 
 use crate::context::budget::{Budget, Charge};
+
+/// A member that has returned is expected to catch up within this many times its absence.
+const CATCH_UP_FACTOR: u32 = 2;
+const CATCH_UP_MAX: Duration = Duration::from_secs(3600);
+
+/// What a follower knows of the member for which it keeps its log. The times are those of the runtime clock.
+#[derive(Clone, Copy, Default)]
+enum Absence {
+    #[default]
+    None,
+    Since(Duration),
+    /// The member is back, and may be catching up until then.
+    EndedUntil(Duration),
+}
 
 /// The log retention state of one replica.
 pub(crate) struct LogRetention {
@@ -16,6 +31,7 @@ pub(crate) struct LogRetention {
     data_bytes: AtomicU64,
     /// True if the log was compacted past the members that are absent now, so that they need a snapshot anyway.
     has_passed_absent: AtomicBool,
+    absence: Mutex<Absence>,
     /// A member that needs an entry below this index gets a snapshot instead. 0 unless the log is far too long.
     floor: AtomicU64,
     /// The number of snapshots being sent.
@@ -34,6 +50,7 @@ impl LogRetention {
             charge: budget.charge(0),
             data_bytes: AtomicU64::new(0),
             has_passed_absent: AtomicBool::new(false),
+            absence: Mutex::default(),
             floor: AtomicU64::new(0),
             sending: AtomicU32::new(0),
             allowance: AtomicU64::new(0),
@@ -65,6 +82,29 @@ impl LogRetention {
 
     pub(crate) fn set_passed_absent(&self, has_passed: bool) {
         self.has_passed_absent.store(has_passed, Ordering::Relaxed);
+    }
+
+    /// Notes whether the log is kept for an absent member. Returns true while one is absent, or may be catching up.
+    pub(crate) fn observe_absence(&self, is_absent: bool, now: Duration) -> bool {
+        let mut absence = self.absence.lock();
+        *absence = match (*absence, is_absent) {
+            (Absence::Since(since), false) => {
+                Absence::EndedUntil(now + ((now - since) * CATCH_UP_FACTOR).min(CATCH_UP_MAX))
+            }
+            (Absence::None | Absence::EndedUntil(_), true) => Absence::Since(now),
+            (unchanged, _) => unchanged,
+        };
+        !matches!(*absence, Absence::None)
+    }
+
+    /// Returns true once, when the time for a returned member to catch up is over.
+    pub(crate) fn end_catch_up(&self, now: Duration) -> bool {
+        let mut absence = self.absence.lock();
+        let is_over = matches!(*absence, Absence::EndedUntil(until) if until <= now);
+        if is_over {
+            *absence = Absence::None;
+        }
+        is_over
     }
 
     /// True if a snapshot has left its queue, and is on its way.
