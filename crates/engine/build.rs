@@ -1,5 +1,6 @@
 //! Compiles the C++ files of `src/rocks/`: `properties.cc`, which collects and reads table properties (decision 0067),
 //! `alignment.cc`, which ends table files where ranges end (decision 0069), `background.cc`, which controls compactions,
+//! `file_system.cc`, which encrypts files (decision 0134),
 //! and `checksum.cc`, which gives RocksDB a CRC-32C that is chosen at run time (decision 0058).
 
 use std::env;
@@ -10,6 +11,7 @@ fn main() {
     compiler_of("src/rocks/properties.cc").flag("-fno-rtti").compile("cribwork_properties");
     compiler_of("src/rocks/alignment.cc").flag("-fno-rtti").compile("cribwork_alignment");
     compiler_of("src/rocks/background.cc").flag("-fno-rtti").compile("cribwork_background");
+    compiler_of("src/rocks/file_system.cc").flag("-fno-rtti").compile("cribwork_file_system");
 
     let is_set = |name: &str| {
         println!("cargo::rerun-if-env-changed={name}");

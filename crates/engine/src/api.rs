@@ -204,6 +204,12 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
+    /// The store's encryption, or `None` if it was plain when it was opened.
+    #[doc(hidden)]
+    fn encryption(&self) -> Option<Arc<dyn crate::Encryption>> {
+        None
+    }
+
     /// Makes builds below `level` refuse this store before they open it. Cheap unless the level has risen.
     ///
     /// # Errors

@@ -106,7 +106,20 @@ pub enum EngineError {
     Closed,
 }
 
+/// The operation of an error about an encryption key. A variant of its own would break programs that match on all.
+const ENCRYPTION: &str = "encryption";
+
 impl EngineError {
+    /// A master key is wrong, missing or unreadable, or cannot be used yet. The store is intact.
+    #[doc(hidden)]
+    pub fn key(detail: String) -> Self {
+        EngineError::Io { what: ENCRYPTION, detail }
+    }
+
+    pub(crate) fn is_about_key(&self) -> bool {
+        matches!(self, EngineError::Io { what: ENCRYPTION, .. })
+    }
+
     /// Classifies a RocksDB error by its kind and text.
     pub(crate) fn from_rocks(what: &'static str, error: rocksdb::Error) -> Self {
         let (kind, detail) = (error.kind(), error.into_string());
@@ -124,6 +137,7 @@ impl EngineError {
         let detail = format!("{}: {error}", path.display());
         match error.kind() {
             std::io::ErrorKind::StorageFull => EngineError::DiskFull { what, detail },
+            std::io::ErrorKind::InvalidData => EngineError::Corruption { what, detail },
             _ => EngineError::Io { what, detail },
         }
     }
@@ -166,6 +180,7 @@ impl CodedError for EngineError {
     fn code(&self) -> &'static str {
         match self {
             EngineError::Corruption { .. } => "CW-ENGINE-CORRUPTION",
+            EngineError::Io { what: ENCRYPTION, .. } => "CW-ENGINE-ENCRYPTION",
             EngineError::Io { .. } => "CW-ENGINE-IO",
             EngineError::DiskFull { .. } => "CW-ENGINE-DISK-FULL",
             EngineError::Locked { .. } => "CW-ENGINE-LOCKED",
@@ -189,6 +204,10 @@ impl CodedError for EngineError {
             EngineError::Corruption { .. } => {
                 "the data on disk is corrupt: do not repair it in place; check the disk, then start \
                  the node with --rebuild-damaged, which sets this store aside and joins as a new one"
+            }
+            EngineError::Io { what: ENCRYPTION, .. } => {
+                "the store is unchanged: check --encryption-key-file or --encryption-key-command; \
+                 a change of the key also needs --old-encryption-key-file"
             }
             EngineError::Io { detail, .. } => io_hint(detail),
             EngineError::DiskFull { .. } => {

@@ -18,6 +18,7 @@
 //! - `error`, `options`, `metrics`, `statistics`, `scratch`, `incoming`, `api`, `bounds`, `cache_only`, `identity`,
 //!   `mutants`, `progress`, `sync`: the traits and shared types;
 //! - `data_dir/`: the directory's lock, format version and corruption marker;
+//! - `encryption/`: the data keys of a store, and its encrypted files;
 //! - `memory/` and `rocks/`: the two engines;
 //! - `watched`, `write_back/`, `log_writer` and [`testing`]: layers over any engine.
 
@@ -28,6 +29,7 @@ mod api;
 mod bounds;
 mod cache_only;
 mod data_dir;
+mod encryption;
 mod error;
 #[cfg(test)]
 mod fuzz;
@@ -55,6 +57,10 @@ pub use api::{Cursor, DiskSpace, Engine, EngineSnapshot, KEY_STORED_BYTES_MAX, c
 pub use cache_only::{cache_only, check_disk_read, has_missed_cache};
 pub use data_dir::damage::{finish_set_aside, has_database, note_damage, noted_damage, set_aside};
 pub use data_dir::format::FORMAT_VERSION;
+#[doc(hidden)]
+pub use encryption::keys_file::check_master_keys;
+#[doc(hidden)]
+pub use encryption::{Encryption, EncryptionGoal, EncryptionStatus, StoreKeys};
 pub use error::EngineError;
 pub use identity::{IDENTITY_KEY, StoreIdentity, identity, save_identity};
 #[doc(hidden)]

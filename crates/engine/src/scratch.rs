@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use cribwork_encryption::{DataKey, FileCipher};
+
 /// Bytes that can be appended to and read back. Dropping them frees their space. Calls may block.
 #[doc(hidden)]
 pub trait Scratch: Send {
@@ -45,11 +47,37 @@ impl Scratch for File {
     }
 }
 
+/// A file under a key that is stored nowhere.
+struct EncryptedFile {
+    file: File,
+    cipher: FileCipher,
+    bytes: u64,
+}
+
+impl Scratch for EncryptedFile {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut encrypted = vec![0; bytes.len()];
+        self.cipher.apply_into(self.bytes, bytes, &mut encrypted);
+        self.bytes += bytes.len() as u64;
+        self.file.append(&encrypted)
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        Scratch::read(&self.file, offset, buffer)?;
+        self.cipher.apply(offset, buffer);
+        Ok(())
+    }
+}
+
 /// A file without a name in the file system of `directory`, which the caller has locked.
-pub(crate) fn file_in(directory: &Path) -> io::Result<Box<dyn Scratch>> {
+pub(crate) fn file_in(directory: &Path, is_encrypted: bool) -> io::Result<Box<dyn Scratch>> {
     static CREATED: AtomicU64 = AtomicU64::new(0);
     let path = directory.join(format!("scratch-{}", CREATED.fetch_add(1, Ordering::Relaxed)));
     let file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
     fs::remove_file(path)?;
-    Ok(Box::new(file))
+    if !is_encrypted {
+        return Ok(Box::new(file));
+    }
+    let (cipher, _header) = FileCipher::create(&DataKey::generate(0));
+    Ok(Box::new(EncryptedFile { file, cipher, bytes: 0 }))
 }

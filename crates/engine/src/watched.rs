@@ -123,6 +123,10 @@ impl Engine for Watched {
         self.engine.cancel_compactions();
     }
 
+    fn encryption(&self) -> Option<Arc<dyn crate::Encryption>> {
+        self.engine.encryption()
+    }
+
     fn take_deleted_spans(&self, cf: Cf) -> Vec<KeyRange> {
         self.engine.take_deleted_spans(cf)
     }

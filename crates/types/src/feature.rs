@@ -81,6 +81,9 @@ impl FeatureLevel {
     /// The level at which ranges grow beyond 256 MiB. An older placement leader would have them split again.
     #[doc(hidden)]
     pub const LARGE_RANGES: FeatureLevel = Self::HISTORY;
+    /// The level of encrypted stores.
+    #[doc(hidden)]
+    pub const ENCRYPTION: FeatureLevel = Self::HISTORY;
     /// The level of this build.
     pub const OWN: FeatureLevel = Self::HISTORY;
 

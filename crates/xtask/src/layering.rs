@@ -35,7 +35,8 @@ pub const LAYERS: &[(&str, Uses)] = &[
     ("cribwork-mvcc", Uses::Crates(&["cribwork-types"])),
     ("cribwork-checker", Uses::Crates(&["cribwork-types"])),
     ("cribwork-placement", Uses::Crates(&["cribwork-types", "cribwork-router"])),
-    ("cribwork-engine", Uses::Crates(&["cribwork-types"])),
+    ("cribwork-encryption", Uses::Crates(&[])),
+    ("cribwork-engine", Uses::Crates(&["cribwork-types", "cribwork-encryption"])),
     ("cribwork-runtime", Uses::Crates(&["cribwork-types"])),
     ("cribwork-transport", Uses::Crates(&["cribwork-runtime", "cribwork-proto"])),
     (

@@ -13,7 +13,8 @@
 //!
 //! From [`FeatureLevel::SAFEGUARDS`] on, `FORMAT` also states the cluster's feature level. A build below that level must
 //! not open the database, because RocksDB rewrites files as soon as it is opened. Builds below `SAFEGUARDS` accept only
-//! the text without a level, so they refuse the store too (docs/decisions/0098).
+//! the text without a level, so they refuse the store too (docs/decisions/0098). It also states whether the store is
+//! encrypted.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
@@ -39,16 +40,25 @@ const LOST_AND_FOUND: &str = "lost+found";
 const PREFIX: &str = "cribwork store, format ";
 /// Stands between the format version and the feature level.
 const AT_LEVEL: &str = " at feature level ";
+/// Follows the feature level of an encrypted store.
+const ENCRYPTED: &str = ", encrypted";
 /// Maximum characters of an unknown `FORMAT` that an error quotes.
 const FOUND_CHARS_MAX: usize = 64;
+
+/// What `FORMAT` states besides the format version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Stated {
+    /// 0 if it states none.
+    level: FeatureLevel,
+    is_encrypted: bool,
+}
 
 /// A locked data directory of the right format. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     dir: PathBuf,
     is_new: bool,
-    /// The level that `FORMAT` states, or 0.
-    level: Mutex<FeatureLevel>,
+    stated: Mutex<Stated>,
     /// `None` only for a read-only open of a copy without a lock file, which no process can have locked.
     _lock: Option<File>,
 }
@@ -63,7 +73,7 @@ impl DataDir {
         check_not_foreign(dir)?;
         let is_new = !exists(&dir.join(FORMAT))?;
         let data =
-            DataDir { is_new, level: Mutex::default(), dir: dir.to_owned(), _lock: Some(lock) };
+            DataDir { is_new, stated: Mutex::default(), dir: dir.to_owned(), _lock: Some(lock) };
         if data.is_new {
             data.begin_creation()?;
         } else {
@@ -83,7 +93,7 @@ impl DataDir {
             return Err(EngineError::NoStore { dir: dir.to_owned() });
         }
         let data =
-            DataDir { is_new: false, level: Mutex::default(), dir: dir.to_owned(), _lock: lock };
+            DataDir { is_new: false, stated: Mutex::default(), dir: dir.to_owned(), _lock: lock };
         data.check_existing()?;
         Ok(data)
     }
@@ -138,25 +148,46 @@ impl DataDir {
 
     /// The feature level below which builds refuse this directory.
     pub(crate) fn level(&self) -> FeatureLevel {
-        *self.level.lock()
+        self.stated.lock().level
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.stated.lock().is_encrypted
+    }
+
+    /// States durably whether the store has data keys.
+    pub(crate) fn set_encrypted(&self, is_encrypted: bool) -> Result<(), EngineError> {
+        self.restate(|stated| Stated {
+            level: stated.level.max(FeatureLevel::ENCRYPTION),
+            is_encrypted,
+        })
     }
 
     /// Makes builds below `level` refuse this directory, durably. The stated level never falls.
     pub(crate) fn require_level(&self, level: FeatureLevel) -> Result<(), EngineError> {
-        let mut stated = self.level.lock();
-        if level < FeatureLevel::SAFEGUARDS || level <= *stated {
+        if level < FeatureLevel::SAFEGUARDS {
             return Ok(());
         }
+        self.restate(|stated| Stated { level: stated.level.max(level), ..stated })
+    }
+
+    fn restate(&self, change: impl FnOnce(Stated) -> Stated) -> Result<(), EngineError> {
+        let mut stated = self.stated.lock();
+        let changed = change(*stated);
+        if changed == *stated {
+            return Ok(());
+        }
+        let suffix = if changed.is_encrypted { ENCRYPTED } else { "" };
         let path = self.dir.join(FORMAT_NEXT);
         let replace = || {
             let mut file = File::create(&path)?;
-            writeln!(file, "{PREFIX}{FORMAT_VERSION}{AT_LEVEL}{level}")?;
+            writeln!(file, "{PREFIX}{FORMAT_VERSION}{AT_LEVEL}{}{suffix}", changed.level)?;
             file.sync_all()?;
             fs::rename(&path, self.dir.join(FORMAT))?;
             sync_dir(&self.dir)
         };
         replace().map_err(|error| EngineError::from_io("write FORMAT", &path, &error))?;
-        *stated = level;
+        *stated = changed;
         Ok(())
     }
 
@@ -168,14 +199,15 @@ impl DataDir {
         let found = text.trim_end();
         let number = found.strip_prefix(PREFIX).unwrap_or(found);
         let is_known = |level: &_| *level <= FeatureLevel::OWN || mutant!("store-level-unchecked");
-        let Some(level) = stated_level(found).filter(is_known) else {
+        let without_suffix = found.strip_suffix(ENCRYPTED);
+        let Some(level) = stated_level(without_suffix.unwrap_or(found)).filter(is_known) else {
             return Err(EngineError::UnknownFormat {
                 dir: self.dir.clone(),
                 found: number.chars().take(FOUND_CHARS_MAX).collect(),
                 known: FORMAT_VERSION,
             });
         };
-        *self.level.lock() = level;
+        *self.stated.lock() = Stated { level, is_encrypted: without_suffix.is_some() };
         // RocksDB would replace a lost database with an empty one, and the store would forget its votes.
         let current = self.database().join("CURRENT");
         if !exists(&current)? {

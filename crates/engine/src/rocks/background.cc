@@ -20,4 +20,13 @@ void cribwork_background_set_rate(void* db, int64_t bytes_per_second) noexcept {
   if (auto limiter = DatabaseOf(db).GetDBOptions().rate_limiter) limiter->SetBytesPerSecond(bytes_per_second);
 }
 
+void cribwork_background_renew_manifests(void* db, bool renews) noexcept {
+  DBOptions usual;
+  // The options take effect even if RocksDB cannot write its copy of them.
+  DatabaseOf(db)
+      .SetDBOptions({{"max_manifest_file_size", std::to_string(renews ? 1 : usual.max_manifest_file_size)},
+                     {"max_manifest_space_amp_pct", std::to_string(renews ? 0 : usual.max_manifest_space_amp_pct)}})
+      .PermitUncheckedError();
+}
+
 }  // extern "C"

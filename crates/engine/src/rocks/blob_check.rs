@@ -5,15 +5,20 @@ use std::io::ErrorKind;
 use super::database::Database;
 use super::{separation, summaries};
 use crate::EngineError;
+use crate::encryption::reader::content_bytes;
 
 /// Fails if a blob file is missing, or has another size than the manifest says.
 pub(super) fn check_blob_files(database: &Database) -> Result<(), EngineError> {
     for files in separation::FAMILIES.map(|cf| summaries::files_of(database, cf)) {
         for file in files.list_blobs() {
             let path = database.directory().join(&file.name);
-            let problem = match std::fs::metadata(&path) {
-                Ok(found) if found.len() == file.bytes => continue,
-                Ok(found) => format!("has {} bytes instead of {}", found.len(), file.bytes),
+            let found = match database.files {
+                Some(_) => content_bytes(&path),
+                None => std::fs::metadata(&path).map(|found| found.len()),
+            };
+            let problem = match found {
+                Ok(found) if found == file.bytes => continue,
+                Ok(found) => format!("has {found} bytes instead of {}", file.bytes),
                 Err(error) if error.kind() == ErrorKind::NotFound => "is missing".to_owned(),
                 Err(error) => return Err(EngineError::from_io("check blob file", &path, &error)),
             };

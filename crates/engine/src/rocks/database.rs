@@ -1,6 +1,8 @@
 //! The open RocksDB database.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use cribwork_types::Cf;
 use parking_lot::Mutex;
@@ -8,6 +10,7 @@ use rocksdb::{CStrLike, ColumnFamily, DB};
 
 use super::separation::Separation;
 use crate::data_dir::format::DataDir;
+use crate::encryption::files::Files;
 use crate::summary::cache::SummaryCache;
 
 /// The open database and its directory. Shared by the engine and its snapshots; the last owner closes it.
@@ -17,11 +20,16 @@ pub(crate) struct Database {
     pub(crate) dir: DataDir,
     pub(crate) summaries: Mutex<SummaryCache>,
     pub(super) separation: Separation,
+    /// Set if the store was encrypted when it was opened.
+    pub(super) files: Option<Arc<Files>>,
+    /// Set by [`Engine::cancel_compactions`](crate::Engine::cancel_compactions).
+    pub(super) is_cancelled: AtomicBool,
 }
 
 impl Database {
-    pub(crate) fn new(db: DB, dir: DataDir) -> Self {
-        Self { db, dir, summaries: Mutex::default(), separation: Separation::default() }
+    pub(crate) fn new(db: DB, dir: DataDir, files: Option<Arc<Files>>) -> Self {
+        let (summaries, separation, is_cancelled) = Default::default();
+        Self { db, dir, summaries, separation, files, is_cancelled }
     }
 
     pub(crate) fn family(&self, cf: Cf) -> &ColumnFamily {

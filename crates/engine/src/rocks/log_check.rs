@@ -11,6 +11,8 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use crate::EngineError;
+use crate::encryption::files::Files;
+use crate::encryption::reader::is_log;
 
 #[cfg(test)]
 mod fuzz;
@@ -23,16 +25,18 @@ const HEADER_BYTES: usize = 7;
 const RECYCLED: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
 /// Checks every write-ahead log and manifest in `database`. Both use the same record format.
-pub(crate) fn check_logs(database: &Path) -> Result<(), EngineError> {
+pub(crate) fn check_logs(database: &Path, encrypted: Option<&Files>) -> Result<(), EngineError> {
     let fail = |path: &Path, error| EngineError::from_io("read log", path, &error);
     let files = std::fs::read_dir(database).map_err(|error| fail(database, error))?;
     for file in files {
         let path = file.map_err(|error| fail(database, error))?.path();
-        let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
-        if !name.ends_with(".log") && !name.starts_with("MANIFEST-") {
+        if !is_log(&path) {
             continue;
         }
-        let found = File::open(&path).and_then(recycled_record);
+        let found = match encrypted {
+            Some(files) => files.content(&path).and_then(|it| recycled_record(it.into_stream())),
+            None => File::open(&path).and_then(recycled_record),
+        };
         if let Some((at, kind)) = found.map_err(|error| fail(&path, error))? {
             let path = path.display();
             let detail = format!("{path}: the record at offset {at} has invalid type {kind}");

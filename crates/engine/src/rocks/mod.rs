@@ -18,6 +18,7 @@
 //! - `statistics`: the figures behind the metrics.
 //! - `reclaim`: gradual freeing of deleted files.
 //! - `database`: the open database.
+//! - `file_system`, `encrypted`: RocksDB's access to an encrypted store, and the rewriting of its files.
 //! - `summaries`: sizes and searches from table properties.
 //! - `cursor`: snapshots and cursors.
 //! - `incoming`: files to be ingested.
@@ -34,6 +35,8 @@ mod cursor;
 mod database;
 mod dead_rows;
 mod deletions;
+mod encrypted;
+mod file_system;
 mod incoming;
 mod log_check;
 mod old_files;
@@ -50,7 +53,7 @@ mod summaries;
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -67,6 +70,7 @@ use self::blob_pressure::BlobPressure;
 use self::cursor::{RocksSnapshot, bound};
 use self::database::Database;
 use self::deletions::Deletions;
+use self::encrypted::RocksEncryption;
 use self::incoming::RocksIncoming;
 use self::log_check::check_logs;
 use self::old_files::OldFiles;
@@ -76,8 +80,8 @@ use crate::api::check_keys;
 use crate::data_dir::format::DataDir;
 use crate::incoming::Incoming;
 use crate::{
-    BlobGarbage, DiskSpace, Engine, EngineError, EngineOptions, EngineSnapshot, EngineStatistics,
-    KEY_STORED_BYTES_MAX,
+    BlobGarbage, DiskSpace, Encryption, Engine, EngineError, EngineOptions, EngineSnapshot,
+    EngineStatistics, KEY_STORED_BYTES_MAX, StoreKeys,
 };
 
 /// Bytes that RocksDB adds to each record of a batch: tag, column family and two lengths.
@@ -104,8 +108,7 @@ pub struct RocksEngine {
     old_files: OldFiles,
     guard: SpaceGuard,
     blob_pressure: BlobPressure,
-    /// Set by [`Engine::cancel_compactions`].
-    is_cancelled: AtomicBool,
+    encryption: Option<Arc<RocksEncryption>>,
     incoming: Arc<RocksIncoming>,
     _reclaimer: Reclaimer,
 }
@@ -119,12 +122,30 @@ impl RocksEngine {
     /// - [`EngineError::Corruption`] if files are missing or corrupt, except for a torn log tail;
     /// - [`EngineError::Io`], [`EngineError::DiskFull`] from the operating system.
     pub fn open(dir: &Path, options: EngineOptions) -> Result<Arc<RocksEngine>, EngineError> {
+        Self::open_with(dir, options, &StoreKeys::default())
+    }
+
+    /// As [`Self::open`], for a store that is or becomes encrypted.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and if the store needs another key or must not be encrypted yet. No file has changed then.
+    #[doc(hidden)]
+    pub fn open_with(
+        dir: &Path,
+        options: EngineOptions,
+        keys: &StoreKeys,
+    ) -> Result<Arc<RocksEngine>, EngineError> {
+        encrypted::check_level(dir, keys)?;
         let mut dir = DataDir::open(dir)?;
+        let encrypted = encrypted::prepare(&dir, keys)?;
         if !dir.is_new() {
-            check_logs(&dir.database())?;
+            check_logs(&dir.database(), encrypted.as_deref())?;
         }
-        let db_options = options::database(&options, dir.is_new())?;
+        let mut db_options = options::database(&options, dir.is_new())?;
         let (mut families, alignment) = (options::families(&options)?, Arc::<Alignment>::default());
+        if let Some(files) = &encrypted {
+            encrypted::install(files, &mut db_options, &mut families);
+        }
         for cf in Cf::DATA.into_iter().chain([Cf::Meta]) {
             alignment.install(&mut families[cf as usize]);
         }
@@ -135,6 +156,9 @@ impl RocksEngine {
         if dir.is_new() {
             db.flush_wal(true).map_err(|error| EngineError::from_rocks("sync", error))?;
             dir.finish_creation()?;
+            if encrypted.is_some() {
+                dir.set_encrypted(true)?;
+            }
         }
         let mut hinted = WriteOptions::default();
         // Insert hints speed up adjacent keys of a batch in a concurrent write. They are unsafe for batches with range
@@ -144,8 +168,9 @@ impl RocksEngine {
         let write_options = [hinted, WriteOptions::default()];
         let files =
             db.live_files().map_err(|error| EngineError::from_rocks("list files", error))?;
-        let database = Arc::new(Database::new(db, dir));
+        let database = Arc::new(Database::new(db, dir, encrypted.clone()));
         check_blob_files(&database)?;
+        let encryption = encrypted.map(|files| RocksEncryption::new(database.clone(), files));
         guard.fit(&database, space::volume(database.dir.path()));
         let file_bytes = options::incoming_file_bytes(&options);
         let incoming = RocksIncoming::new(database.clone(), families, file_bytes, alignment);
@@ -154,7 +179,7 @@ impl RocksEngine {
             old_files: OldFiles::among(&files),
             guard,
             blob_pressure: BlobPressure::default(),
-            is_cancelled: AtomicBool::new(false),
+            encryption: encryption.transpose()?.map(Arc::new),
             incoming: Arc::new(incoming),
             _reclaimer: Reclaimer::start(database.directory()),
             database,
@@ -249,7 +274,7 @@ impl RocksEngine {
         let mut live = 0;
         while let Some((key, value)) = rows.item() {
             live += (key.len() + value.len() + RECORD_OVERHEAD_BYTES) as u64;
-            if live > bytes_max || self.is_cancelled.load(Ordering::Relaxed) {
+            if live > bytes_max || self.database.is_cancelled.load(Ordering::Relaxed) {
                 return Ok(false);
             }
             rows.next();
@@ -356,7 +381,7 @@ impl Engine for RocksEngine {
     }
 
     fn scratch(&self) -> std::io::Result<Box<dyn crate::Scratch>> {
-        crate::scratch::file_in(&self.database.directory())
+        crate::scratch::file_in(&self.database.directory(), self.encryption.is_some())
     }
 
     fn used_bytes(&self) -> u64 {
@@ -377,7 +402,7 @@ impl Engine for RocksEngine {
     }
 
     fn cancel_compactions(&self) {
-        self.is_cancelled.store(true, Ordering::Relaxed);
+        self.database.is_cancelled.store(true, Ordering::Relaxed);
         background::cancel_manual_compactions(&self.database.db);
     }
 
@@ -456,6 +481,10 @@ impl Engine for RocksEngine {
 
     fn incoming(&self) -> Option<Arc<dyn Incoming>> {
         Some(self.incoming.clone())
+    }
+
+    fn encryption(&self) -> Option<Arc<dyn Encryption>> {
+        Some(self.encryption.clone()?)
     }
 
     fn flush(&self) -> Result<(), EngineError> {

@@ -20,19 +20,19 @@ const KEY_SUFFIX_BYTES: u64 = 8;
 /// Borrowed bytes; `data` is null for none.
 #[repr(C)]
 #[derive(Clone, Copy)]
-struct Text {
+pub(super) struct Text {
     data: *const u8,
     length: usize,
 }
 
 impl Text {
-    fn of(bytes: &[u8]) -> Self {
+    pub(super) fn of(bytes: &[u8]) -> Self {
         Self { data: bytes.as_ptr(), length: bytes.len() }
     }
 
     /// # Safety
     /// The bytes must stay valid and unchanged for `'a`.
-    unsafe fn bytes<'a>(self) -> &'a [u8] {
+    pub(super) unsafe fn bytes<'a>(self) -> &'a [u8] {
         // SAFETY: the caller guarantees it, and an empty slice needs no pointer.
         if self.length == 0 {
             &[]

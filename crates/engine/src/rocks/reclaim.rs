@@ -115,6 +115,8 @@ impl Files {
                 unlinked.push((file, state.len()));
             }
         }
+        // A file that was replaced by a copy may still have readers, so it is only closed.
+        self.held.retain(|_, file| file.metadata().is_ok_and(|state| state.nlink() > 0));
         if !unlinked.is_empty() {
             File::open(&self.dir)?.sync_all()?;
             self.waiting.extend(unlinked);

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use cribwork_encryption::MasterKey;
 use cribwork_types::Cf;
 use rocksdb::DB;
 
@@ -14,8 +15,10 @@ use super::blob_check::check_blob_files;
 use super::cursor::RocksSnapshot;
 use super::database::Database;
 use super::log_check::check_logs;
-use super::{options, separation, summaries};
+use super::{encrypted, options, separation, summaries};
 use crate::data_dir::format::DataDir;
+use crate::encryption::files::Files;
+use crate::encryption::keys_file;
 use crate::{EngineError, EngineOptions, EngineSnapshot, IDENTITY_KEY, StoreIdentity};
 
 /// A store opened read-only. While it is open, no node can start on its directory, but other readers can open it.
@@ -43,14 +46,28 @@ impl StoppedStore {
     ///   holds no store of this format;
     /// - [`EngineError::Corruption`] if files are missing or corrupt, except for a torn log tail.
     pub fn open(dir: &Path) -> Result<StoppedStore, EngineError> {
+        Self::open_with(dir, &[])
+    }
+
+    /// As [`Self::open`], for a store that one of `masters` may encrypt.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and if the store needs another key.
+    #[doc(hidden)]
+    pub fn open_with(dir: &Path, masters: &[MasterKey]) -> Result<StoppedStore, EngineError> {
         let dir = DataDir::open_existing(dir)?;
-        check_logs(&dir.database())?;
+        let files = keys_file::load(&dir, masters)?.map(|ring| Files::new(dir.database(), ring));
+        check_logs(&dir.database(), files.as_deref())?;
         let options = EngineOptions::default();
-        let db_options = options::database(&options, false)?;
-        let families = options::named(&options::families(&options)?);
+        let mut db_options = options::database(&options, false)?;
+        let mut families = options::families(&options)?;
+        if let Some(files) = &files {
+            encrypted::install(files, &mut db_options, &mut families);
+        }
+        let families = options::named(&families);
         let db = DB::open_cf_descriptors_read_only(&db_options, dir.database(), families, false)
             .map_err(|error| EngineError::from_rocks("open database", error))?;
-        let database = Arc::new(Database::new(db, dir));
+        let database = Arc::new(Database::new(db, dir, files));
         check_blob_files(&database)?;
         Ok(StoppedStore { database })
     }

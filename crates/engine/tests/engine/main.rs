@@ -4,6 +4,7 @@
 
 mod conformance;
 mod differential;
+mod encryption;
 mod incoming;
 mod recovery;
 mod space;

@@ -4,23 +4,68 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cribwork_engine::{Engine, EngineError, EngineOptions, EngineSnapshot, RocksEngine};
+use cribwork_encryption::MasterKey;
+use cribwork_engine::{
+    EncryptionGoal, Engine, EngineError, EngineOptions, EngineSnapshot, RocksEngine, StoreKeys,
+};
 use cribwork_types::{Cf, KeyRange, WriteBatch};
 
 /// A temporary directory for a RocksDB engine.
-pub(crate) struct RocksDir(tempfile::TempDir);
+pub(crate) struct RocksDir {
+    dir: tempfile::TempDir,
+    /// What the next open is given.
+    pub(crate) keys: StoreKeys,
+}
+
+/// The master key that has only this digit.
+pub(crate) fn master(digit: char) -> MasterKey {
+    MasterKey::parse(digit.to_string().repeat(64).as_bytes()).unwrap()
+}
+
+/// Encrypts with the first of these master keys.
+pub(crate) fn encrypted_by(digits: &str) -> StoreKeys {
+    StoreKeys {
+        masters: digits.chars().map(master).collect(),
+        goal: EncryptionGoal::Encrypted { now_ms: 0 },
+    }
+}
 
 impl RocksDir {
     pub(crate) fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
+        Self { dir: tempfile::tempdir().unwrap(), keys: StoreKeys::default() }
+    }
+
+    pub(crate) fn encrypted() -> Self {
+        Self { keys: encrypted_by("1"), ..Self::new() }
+    }
+
+    /// Runs `test` on a plain store, and on an encrypted one.
+    pub(crate) fn each(test: impl Fn(Self)) {
+        for dir in [Self::new(), Self::encrypted()] {
+            println!("{:?}", dir.keys);
+            test(dir);
+        }
+    }
+
+    /// The files that a killed process would leave. RocksDB must be idle, apart from deleting files.
+    pub(crate) fn killed(&self) -> Self {
+        let copy = Self { keys: self.keys.clone(), ..Self::new() };
+        std::fs::copy(self.path().join("FORMAT"), copy.path().join("FORMAT")).unwrap();
+        std::fs::create_dir(copy.path().join("db")).unwrap();
+        for file in self.files("") {
+            let copied =
+                std::fs::copy(&file, copy.path().join("db").join(file.file_name().unwrap()));
+            assert!(copied.is_ok() || !file.exists(), "{copied:?}");
+        }
+        copy
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.0.path()
+        self.dir.path()
     }
 
     pub(crate) fn try_open(&self) -> Result<Arc<RocksEngine>, EngineError> {
-        RocksEngine::open(self.path(), EngineOptions::small())
+        RocksEngine::open_with(self.path(), EngineOptions::small(), &self.keys)
     }
 
     pub(crate) fn open(&self) -> Arc<RocksEngine> {

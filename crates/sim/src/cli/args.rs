@@ -72,6 +72,8 @@ pub(crate) enum StoreArg {
     Memory,
     /// RocksDB; simulates process crashes but not power loss.
     Rocks,
+    /// The same, encrypted.
+    Encrypted,
 }
 
 #[derive(Args)]

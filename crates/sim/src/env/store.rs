@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use cribwork_engine::{Engine, EngineOptions, MemoryEngine, RocksEngine};
+use cribwork_encryption::MasterKey;
+use cribwork_engine::{
+    EncryptionGoal, Engine, EngineOptions, MemoryEngine, RocksEngine, StoreKeys,
+};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -21,6 +24,8 @@ pub enum StoreKind {
     Memory,
     /// RocksDB in a temporary directory. It simulates process crashes but not power loss.
     Rocks,
+    /// The same, encrypted.
+    Encrypted,
 }
 
 /// The store of one disk.
@@ -44,9 +49,13 @@ impl Store {
     pub(crate) fn new(kind: StoreKind) -> anyhow::Result<Self> {
         Ok(match kind {
             StoreKind::Memory => Store::Memory(MemoryEngine::new()),
-            StoreKind::Rocks => {
+            StoreKind::Rocks | StoreKind::Encrypted => {
                 let base = TempDir::new().context("cannot create a store directory")?;
-                let engine = RocksEngine::open(&base.path().join("0"), EngineOptions::small())?;
+                let goal = match kind {
+                    StoreKind::Encrypted => EncryptionGoal::Encrypted { now_ms: 0 },
+                    _ => EncryptionGoal::Unchanged,
+                };
+                let engine = open(&base.path().join("0"), goal)?;
                 Store::Rocks(Rocks { base, incarnation: 0, engine })
             }
         })
@@ -123,13 +132,18 @@ impl Rocks {
     }
 }
 
+fn open(directory: &Path, goal: EncryptionGoal) -> anyhow::Result<Arc<RocksEngine>> {
+    let masters = vec![MasterKey::parse(&[b'7'; 64]).map_err(anyhow::Error::msg)?];
+    Ok(RocksEngine::open_with(directory, EngineOptions::small(), &StoreKeys { masters, goal })?)
+}
+
 /// Opens a copy of the store at `from` in a subdirectory of `base`, numbered `first` or higher. Returns the number and
 /// the engine.
 fn open_copy(from: &Path, base: &Path, first: u32) -> anyhow::Result<(u32, Arc<RocksEngine>)> {
     let mut incarnation = first;
     loop {
         let to = base.join(incarnation.to_string());
-        match copy(from, &to).and_then(|()| Ok(RocksEngine::open(&to, EngineOptions::small())?)) {
+        match copy(from, &to).and_then(|()| open(&to, EncryptionGoal::Unchanged)) {
             Ok(engine) => return Ok((incarnation, engine)),
             Err(error) if incarnation + 1 >= first + COPIES_MAX => return Err(error),
             // RocksDB removed or renamed a file during the copy.
