@@ -240,7 +240,7 @@ fn of_inspect(method: &str) -> Option<Rule> {
     Some(Rule::Cluster(match method {
         "Replica" | "Replicas" | "Events" | "Series" | "Summary" => Right::Monitor,
         "HeatMap" | "Transactions" | "Load" => Right::Monitor,
-        "Diagnostics" | "AbortTransaction" => Right::Admin,
+        "Diagnostics" | "AbortTransaction" | "RotateKey" => Right::Admin,
         _ => return None,
     }))
 }

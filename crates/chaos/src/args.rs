@@ -134,12 +134,23 @@ pub(crate) struct Common {
     /// temporary directory]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
+    /// Encrypt the stores, and have them rewritten under a new data key before each fault
+    #[arg(long, value_enum, value_name = "WHEN")]
+    pub(crate) encrypt: Option<Encrypt>,
     /// Keep the nodes' data even if every check passes
     #[arg(long)]
     pub(crate) keep_data: bool,
     /// Output format on stdout; json is one document on one line
     #[arg(long, value_enum, default_value_t = Format::Table)]
     pub(crate) output: Format,
+}
+
+/// When a node gets its master key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Encrypt {
+    AtOnce,
+    /// It then converts its plain store
+    AtRestart,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -92,6 +92,7 @@ pub(crate) fn run(args: &PowerCuts, stop: &Stop) -> anyhow::Result<Verdict> {
     let mut cuts = Vec::new();
     let mut verdict = Verdict::Holds;
     for number in 1..=args.count {
+        cluster.rotate_keys();
         let more = options(LOAD, WORKERS, seed.wrapping_add(u64::from(number)));
         let mut load = Load::start(&cluster, &spec.binary, &out, "bank", &more)?;
         load.wait_begun(stop)?;

@@ -192,6 +192,7 @@ fn inject_faults(
         if begun.elapsed() + fault.pause + fault.hold + FAULT_OVERHEAD + TAIL > run.duration {
             break;
         }
+        cluster.rotate_keys();
         cluster.stop.sleep(fault.pause)?;
         if !loads.iter_mut().all(Load::is_running) {
             findings.problems.push("a workload exited early".to_owned());

@@ -41,7 +41,8 @@ pub(crate) fn spec(common: &Common, size: Size) -> anyhow::Result<(PathBuf, Clus
     let directory = out.join("data");
     std::fs::create_dir(&directory)?;
     let (nodes, ranges, port) = (size.nodes as usize, size.ranges, usize::from(common.port));
-    Ok((out, ClusterSpec { binary, directory, nodes, ranges, port, extras: Extras::default() }))
+    let extras = Extras { encrypt: common.encrypt, ..Extras::default() };
+    Ok((out, ClusterSpec { binary, directory, nodes, ranges, port, extras }))
 }
 
 /// Moves the nodes' logs out of the data directory.

@@ -13,8 +13,8 @@ use crate::args::{
 };
 use crate::commands::{
     backup, cert, completion, config, console, data, debug, demo, etcd, explain, feed, init,
-    inspect, keyspace, man, operators, ranges, rights, rule, start, store, tikv, timestamp, verify,
-    workload,
+    inspect, keyspace, man, operators, ranges, rights, rotate_key, rule, start, store, tikv,
+    timestamp, verify, workload,
 };
 use crate::context::deadline::{Kind, within};
 use crate::context::{Context, preflight, tls};
@@ -178,6 +178,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), Failure> {
         Command::Init(_) => Kind::Init,
         Command::Verify { .. } | Command::Ranges { .. } => Kind::BulkRead,
         Command::Split { .. }
+        | Command::RotateKey
         | Command::TransferLeader { .. }
         | Command::Rule(RuleCommand::Set(_) | RuleCommand::Delete { .. })
         | Command::Config(ConfigCommand::Set { .. } | ConfigCommand::Reset { .. }) => Kind::Write,
@@ -209,6 +210,7 @@ async fn run_on_cluster(context: &Context, command: Command) -> Result<(), Failu
         Command::Rule(command) => rule::rule(context, command).await,
         Command::Verify { range } => verify::verify(context, range).await,
         Command::Workload(workload) => workload::workload(context, workload).await,
+        Command::RotateKey => rotate_key::rotate_key(context).await,
         Command::Whoami => rights::whoami(context).await,
         Command::Demo(_)
         | Command::Debug(_)

@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use crate::sources::{in_file, printable, read};
 use crate::{
-    ConsoleConfig, EngineConfig, EtcdConfig, Limits, LogConfig, NodeSettings, RaftConfig,
-    SecurityConfig, TraceConfig, memory,
+    ConsoleConfig, EncryptionConfig, EngineConfig, EtcdConfig, Limits, LogConfig, NodeSettings,
+    RaftConfig, SecurityConfig, TraceConfig, memory,
 };
 
 /// The basic settings of a node; [`ExtraConfig`] has the others. The defaults do not depend on the machine;
@@ -62,6 +62,8 @@ pub struct ExtraConfig {
     pub limits: NetworkLimits,
     /// The `[security]` table.
     pub security: SecurityConfig,
+    /// The `[encryption]` table.
+    pub encryption: EncryptionConfig,
     /// The `[etcd]` table.
     pub etcd: EtcdConfig,
     /// The `[console]` table, for the program that mounts the console on the node.
@@ -144,7 +146,16 @@ impl NodeSettings {
             log,
             limits,
         } = config;
-        let ExtraConfig { limits: network, security, etcd, console, trace, memory, commit } = extra;
+        let ExtraConfig {
+            limits: network,
+            security,
+            encryption,
+            etcd,
+            console,
+            trace,
+            memory,
+            commit,
+        } = extra;
         let limits = Limits::from_parts(&limits, network);
         Self {
             data_dir,
@@ -160,6 +171,7 @@ impl NodeSettings {
             log,
             limits,
             security,
+            encryption,
             etcd,
             console,
             trace,
@@ -184,7 +196,7 @@ impl NodeSettings {
             log,
             ..
         } = self;
-        let Self { security, etcd, console, trace, memory, commit, .. } = self;
+        let Self { security, encryption, etcd, console, trace, memory, commit, .. } = self;
         (
             Config {
                 data_dir,
@@ -200,7 +212,16 @@ impl NodeSettings {
                 log,
                 limits,
             },
-            ExtraConfig { limits: network, security, etcd, console, trace, memory, commit },
+            ExtraConfig {
+                limits: network,
+                security,
+                encryption,
+                etcd,
+                console,
+                trace,
+                memory,
+                commit,
+            },
         )
     }
 }

@@ -11,6 +11,7 @@
 
 mod compat;
 mod console;
+mod encryption;
 mod engine;
 mod etcd;
 mod etcd_port;
@@ -34,6 +35,7 @@ mod values;
 
 pub use compat::{Config, ExtraConfig, LimitsConfig, NetworkLimits};
 pub use console::{ConsoleConfig, ConsoleMode};
+pub use encryption::EncryptionConfig;
 pub use engine::EngineConfig;
 pub use etcd::{EtcdConfig, EtcdNamespace};
 pub use etcd_port::EtcdPortConfig;

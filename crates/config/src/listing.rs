@@ -23,6 +23,7 @@ impl NodeSettings {
             limits,
             log: LogConfig { level, format },
             security,
+            encryption,
             etcd,
             console: _,
             trace: _,
@@ -46,7 +47,14 @@ impl NodeSettings {
         };
         let log = vec![("log.level", text(level)), ("log.format", text(format))];
         let tables = [of_engine(engine), of_raft(raft), of_limits(limits), log];
-        [top, tables.concat(), security.settings(), etcd.settings()].concat()
+        [
+            top,
+            tables.concat(),
+            security.settings(),
+            encryption.without_commands().settings(),
+            etcd.settings(),
+        ]
+        .concat()
     }
 }
 

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use crate::values::{check_address, is_wildcard};
 use crate::{
-    ConsoleConfig, EngineConfig, EtcdConfig, Limits, LogConfig, RaftConfig, SecurityConfig,
-    TraceConfig,
+    ConsoleConfig, EncryptionConfig, EngineConfig, EtcdConfig, Limits, LogConfig, RaftConfig,
+    SecurityConfig, TraceConfig,
 };
 
 /// Maximum number of addresses in a join list.
@@ -40,6 +40,7 @@ pub struct NodeSettings {
     pub limits: Limits,
     pub log: LogConfig,
     pub security: SecurityConfig,
+    pub encryption: EncryptionConfig,
     pub etcd: EtcdConfig,
     pub console: ConsoleConfig,
     pub trace: TraceConfig,
@@ -65,6 +66,7 @@ impl Default for NodeSettings {
             limits: Limits::default(),
             log: LogConfig::default(),
             security: SecurityConfig::default(),
+            encryption: EncryptionConfig::default(),
             etcd: EtcdConfig::default(),
             console: ConsoleConfig::default(),
             trace: TraceConfig::default(),
@@ -101,6 +103,7 @@ impl NodeSettings {
         if self.advertise.as_deref().is_some_and(|it| is_wildcard(it) || it.ends_with(":0")) {
             return fail("advertise must be an address that other nodes can reach".to_owned());
         }
+        self.encryption.check(&self.data_dir)?;
         self.engine.check()?;
         self.raft.check()?;
         self.limits.check()?;

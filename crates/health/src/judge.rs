@@ -3,6 +3,7 @@
 //! Each fault is reported once, by its cause. For example, all peers of a dead store lose contact with it, but that is
 //! not a second problem.
 
+mod encryption;
 mod links;
 mod outlook;
 mod ports;

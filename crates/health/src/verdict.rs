@@ -100,12 +100,14 @@ pub enum ProblemKind {
     LongDrain,
     /// A warning: a store keeps restarting or losing contact, and counts as down for repair.
     RestartLoop,
+    /// A warning: some stores are encrypted, and others are not.
+    PartlyEncrypted,
 }
 
 impl ProblemKind {
     /// The kinds that are warnings.
     #[doc(hidden)]
-    pub const WARNINGS: [Self; 12] = [
+    pub const WARNINGS: [Self; 13] = [
         Self::SharedAuthority,
         Self::NamespaceNearQuota,
         Self::CertificateExpiring,
@@ -118,6 +120,7 @@ impl ProblemKind {
         Self::OpenPort,
         Self::LongDrain,
         Self::RestartLoop,
+        Self::PartlyEncrypted,
     ];
 
     /// The name in JSON and in metric labels.
@@ -160,6 +163,7 @@ impl ProblemKind {
             ProblemKind::Stalled => "stalled",
             ProblemKind::LongDrain => "long_drain",
             ProblemKind::RestartLoop => "restart_loop",
+            ProblemKind::PartlyEncrypted => "partly_encrypted",
         }
     }
 

@@ -37,9 +37,9 @@ mod tests;
 pub use api::http::{LocalChannel, NodeHandle, PasswordCheck, Site, SitePort, Visitor};
 pub use compat::{admin, health, kv, pd, place};
 pub use cribwork_config::{
-    Config, ConsoleConfig, ConsoleMode, EngineConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig,
-    ExtraConfig, LimitsConfig, LogConfig, LogFormat, NetworkLimits, RaftConfig, SecurityConfig,
-    TlsMode, TraceConfig,
+    Config, ConsoleConfig, ConsoleMode, EncryptionConfig, EngineConfig, EtcdConfig, EtcdNamespace,
+    EtcdPortConfig, ExtraConfig, LimitsConfig, LogConfig, LogFormat, NetworkLimits, RaftConfig,
+    SecurityConfig, TlsMode, TraceConfig,
 };
 #[doc(hidden)]
 pub use cribwork_etcdport::etcd_routes;

@@ -15,6 +15,7 @@ mod data;
 mod database;
 mod deadlines;
 mod embedded;
+mod encryption;
 mod etcd;
 mod export;
 mod factor;

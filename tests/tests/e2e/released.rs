@@ -20,6 +20,8 @@ use cribwork_types::{FeatureLevel, KeyRange, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::encryption::{reconfigure_and_kill, with_key};
+
 const LIMIT: Duration = Duration::from_secs(60);
 /// More than a store holds.
 const ROWS_MAX: u32 = 1000;
@@ -253,4 +255,37 @@ fn the_store_of_every_release_opens_and_holds_its_data() {
             _ => check_store(&data, &expected_of(&store)),
         }
     }
+}
+
+#[test]
+fn the_store_of_the_last_release_is_encrypted_once_its_level_is_not_held() {
+    let store = upgrade_directory().join("stores").join(releases().last().unwrap());
+    let (directory, expected) = (TempDir::new().unwrap(), expected_of(&store));
+    let data = directory.path().join("data");
+    copy(&store.join("data"), &data);
+    let before = crate::encryption::contents(&data);
+    fs::write(data.with_extension("toml"), with_key(1)).unwrap();
+    NodeFlags::alone(&data).start().wait(LIMIT).fails(1, &["cannot be encrypted before"]);
+    assert!(crate::encryption::contents(&data) == before);
+
+    let certs = rights::Certs::issue();
+    let (mut node, _) = start_with_etcd(&data, &certs.node_settings());
+    wait_until("the node is ready", LIMIT, || node.is_ready());
+    certs.command(&node, "root", &["config", "set", "auth", "off"]).ok();
+    check_hold(&node, expected["feature_level"].as_u64().unwrap());
+    reconfigure_and_kill(&mut node, &format!("{}{}", with_key(1), certs.node_settings()));
+    wait_until("no file is plain", LIMIT, || {
+        node.is_ready()?;
+        let nodes = command(&node, &["nodes"]).json();
+        if nodes[0]["encryption"]["rewriting"] == false { Ok(()) } else { Err(nodes.to_string()) }
+    });
+    node.kill9();
+    node.restart();
+    wait_until("the node is ready", LIMIT, || node.is_ready());
+    check_large_values(&node, &expected["large"]);
+    block_on(async {
+        let client = connect(&node).await;
+        check_raw(&client, &expected).await;
+        check_transactions(&client, &expected).await;
+    });
 }

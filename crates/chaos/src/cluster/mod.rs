@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
+use crate::args::Encrypt;
 use crate::cluster::node::{Node, Setup};
 use crate::kind::Capability;
 use crate::system::clock::{self, Clock};
@@ -31,6 +32,9 @@ const DISK_MIB: u32 = 1024;
 pub(crate) const READY_LIMIT: Duration = Duration::from_secs(60);
 /// Time limit for a node to transfer its leaderships and exit.
 pub(crate) const TERMINATE_LIMIT: Duration = Duration::from_secs(30);
+
+/// Prints the master key of encrypted stores.
+const KEY_COMMAND: &str = "printf %064d 7";
 
 /// The parameters of a cluster.
 #[derive(Clone, Debug)]
@@ -55,6 +59,7 @@ pub(crate) struct Extras {
     pub(crate) has_log_reader: bool,
     /// More flags of `start`.
     pub(crate) flags: Vec<String>,
+    pub(crate) encrypt: Option<Encrypt>,
 }
 
 /// Nodes with numbers from 0; node `i` holds store `i + 1`.
@@ -64,6 +69,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: Option<Network>,
     binary: PathBuf,
+    encrypts: bool,
     pub(crate) stop: Stop,
 }
 
@@ -76,14 +82,23 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let network =
             capabilities.has(Capability::Network).then(|| Network::new(spec.nodes)).transpose()?;
-        let mut cluster =
-            Self { nodes: Vec::new(), network, binary: spec.binary.clone(), stop: stop.clone() };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            network,
+            binary: spec.binary.clone(),
+            encrypts: spec.extras.encrypt.is_some(),
+            stop: stop.clone(),
+        };
         for number in 0..spec.nodes {
             let node = cluster.prepare(spec, capabilities, number)?;
             cluster.nodes.push(node);
         }
+        let key_flag = format!("--encryption-key-command={KEY_COMMAND}");
+        let key_for = |when| (spec.extras.encrypt == Some(when)).then(|| key_flag.clone());
         for node in &mut cluster.nodes {
+            node.setup.flags.extend(key_for(Encrypt::AtOnce));
             node.start()?;
+            node.setup.flags.extend(key_for(Encrypt::AtRestart));
         }
         let ranges = spec.ranges.to_string();
         cluster.command(&["init", "--ranges", &ranges, "--timeout", "60s"]).context("init")?;
@@ -148,6 +163,15 @@ impl Cluster {
             node.clock = Some(Clock::new(clock_file)?);
         }
         Ok(node)
+    }
+
+    /// Has the encrypted stores rewrite their files, so that the next fault may meet that.
+    pub(crate) fn rotate_keys(&self) {
+        if self.encrypts
+            && let Err(error) = self.command(&["rotate-key", "--timeout", "5s"])
+        {
+            eprintln!("not all keys were rotated: {error:#}");
+        }
     }
 
     /// The `cribwork` binary.

@@ -113,6 +113,8 @@ fn store_command<'a>(
 ) -> anyhow::Result<(Option<i32>, Value, String)> {
     let mut command = Command::new(binary);
     command.args(["store", what]).args(directories).args(["--output", "json"]);
+    // Unlike a flag, an older build ignores this.
+    command.env("CRIBWORK_ENCRYPTION_KEY_COMMAND", super::KEY_COMMAND);
     let output = command.stdin(Stdio::null()).output()?;
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     let report = serde_json::from_slice(&output.stdout).unwrap_or_default();

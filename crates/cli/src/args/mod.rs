@@ -208,6 +208,14 @@ pub(crate) enum Command {
         #[arg(long, value_name = "ID")]
         range: Option<u64>,
     },
+    /// Give every encrypted store a new data key, and have it rewrite all its files in the background
+    #[command(after_help = "\
+Use it if a master key or a copy of a node's memory may have leaked. Change a leaked master key first, with
+`cribwork start --old-encryption-key-file`. `cribwork nodes` shows what is left to rewrite.
+
+Examples:
+  cribwork rotate-key")]
+    RotateKey,
     /// Collect diagnostics for a bug report
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -458,6 +466,8 @@ applied index must have the same fingerprint.")]
     Show {
         /// Data directory of a stopped node
         dir: PathBuf,
+        #[command(flatten)]
+        keys: MasterKeys,
     },
     /// Check that the replicas on several stores hold identical data at the same applied index
     #[command(after_help = "\
@@ -474,6 +484,8 @@ opened or read, or some ranges could not be compared.")]
         /// Data directories of stopped nodes of one cluster, preferably all of them
         #[arg(required = true, num_args = 2.., value_name = "DIR")]
         dirs: Vec<PathBuf>,
+        #[command(flatten)]
+        keys: MasterKeys,
     },
     /// Recover a cluster after most of its nodes were permanently lost
     #[command(after_help = RECOVER_HELP)]
@@ -482,8 +494,22 @@ opened or read, or some ranges could not be compared.")]
         #[arg(required = true, value_name = "DIR")]
         dirs: Vec<PathBuf>,
         #[command(flatten)]
+        keys: MasterKeys,
+        #[command(flatten)]
         consent: Consent,
     },
+}
+
+/// The keys of stopped nodes' stores.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct MasterKeys {
+    /// A file with the master key of an encrypted store; repeat it if the stores have different keys
+    #[arg(long, env = parse::variable("CRIBWORK_ENCRYPTION_KEY_FILE"), value_name = "FILE")]
+    pub(crate) encryption_key_file: Vec<PathBuf>,
+    /// A shell command that prints such a key
+    #[arg(long, env = parse::variable("CRIBWORK_ENCRYPTION_KEY_COMMAND"), value_name = "COMMAND")]
+    #[arg(hide_env_values = true)]
+    pub(crate) encryption_key_command: Vec<String>,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 9] = [
     ("Range", "ranges range split merge scatter transfer-leader move-replica rule explain"),
     ("Backup", "backup restore"),
     ("Data", "etcd tikv keyspace timestamp"),
-    ("Security", "cert user role whoami"),
+    ("Security", "cert user role whoami rotate-key"),
     ("Diagnostic", "top verify debug store workload"),
     ("Shell", "completion man"),
 ];

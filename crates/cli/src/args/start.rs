@@ -126,9 +126,28 @@ pub(crate) struct NodeFlags {
     /// data directory]
     #[arg(long, env = variable("CRIBWORK_AUDIT_LOG"), value_name = "FILE")]
     pub(crate) audit_log: Option<PathBuf>,
-    /// Whether logs show a hash in place of each key: true or false [default: true while auth is trial or on]
+    /// Whether logs show a hash in place of each key: true or false [default: true while auth is trial or on, and on
+    /// an encrypted store]
     #[arg(long, env = variable("CRIBWORK_REDACT"), value_name = "BOOL")]
     pub(crate) redact: Option<String>,
+    /// Encrypt the store with the master key in this file: 64 hexadecimal digits, as from `openssl rand -hex 32`
+    #[arg(long, env = variable("CRIBWORK_ENCRYPTION_KEY_FILE"), value_name = "FILE")]
+    pub(crate) encryption_key_file: Option<PathBuf>,
+    /// Encrypt the store with the master key that this shell command prints
+    #[arg(long, env = variable("CRIBWORK_ENCRYPTION_KEY_COMMAND"), value_name = "COMMAND")]
+    #[arg(hide_env_values = true)]
+    pub(crate) encryption_key_command: Option<String>,
+    /// To change the master key: the file of the key that the store has had so far
+    #[arg(long, env = variable("CRIBWORK_OLD_ENCRYPTION_KEY_FILE"), value_name = "FILE")]
+    pub(crate) old_encryption_key_file: Option<PathBuf>,
+    /// To change the master key: a shell command that prints the key that the store has had so far
+    #[arg(long, env = variable("CRIBWORK_OLD_ENCRYPTION_KEY_COMMAND"), value_name = "COMMAND")]
+    #[arg(hide_env_values = true)]
+    pub(crate) old_encryption_key_command: Option<String>,
+    /// Turn encryption off: use the master key only to rewrite the store as a plain one
+    #[arg(long, env = variable("CRIBWORK_DECRYPT_STORE"), value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) decrypt_store: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Args)]

@@ -8,8 +8,8 @@
 //! - `backup`: `backup` and `restore`.
 //! - `debug`: `debug bundle`.
 //! - `rights`: `user`, `role` and `whoami`.
-//! - `cert`, `completion`, `config`, `console`, `etcd`, `explain`, `feed`, `man`, `rule`, `store`, `verify`,
-//!   `workload`: the command of that name.
+//! - `cert`, `completion`, `config`, `console`, `etcd`, `explain`, `feed`, `man`, `rotate_key`, `rule`, `store`,
+//!   `verify`, `workload`: the command of that name.
 
 pub(crate) mod backup;
 pub(crate) mod cert;
@@ -29,6 +29,7 @@ pub(crate) mod man;
 pub(crate) mod operators;
 pub(crate) mod ranges;
 pub(crate) mod rights;
+pub(crate) mod rotate_key;
 pub(crate) mod rule;
 pub(crate) mod start;
 pub(crate) mod store;

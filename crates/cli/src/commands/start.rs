@@ -80,6 +80,9 @@ fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Resul
     logging::start_queue()?;
     log_settings(&settings);
     raise_open_file_limit();
+    if settings.extra.encryption.key().is_some() {
+        forbid_core_dumps();
+    }
     let tokio =
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
@@ -102,14 +105,25 @@ fn log_settings(settings: &Settings) {
         memory_mib = memory.map(|bytes| bytes >> 20),
         "starting cribwork"
     );
-    let settings: Vec<_> =
-        settings.listed().into_iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let settings: Vec<_> = settings
+        .listed_for_log()
+        .into_iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
     tracing::info!(settings = %settings.join(" "), "configuration");
     if memory.is_some_and(|memory| budget > memory) {
         tracing::warn!(
             budget_mib = budget >> 20,
             "caches and budgets exceed the available memory; the node may be killed under heavy load"
         );
+    }
+}
+
+/// A core dump would put the keys and cached rows on a disk.
+fn forbid_core_dumps() {
+    use rustix::process::{Resource, Rlimit, setrlimit};
+    if let Err(error) = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }) {
+        tracing::warn!(%error, "cannot turn core dumps off");
     }
 }
 

@@ -5,13 +5,18 @@ mod open;
 mod recover;
 mod show;
 
+use self::open::read_keys;
 use crate::args::{Global, Store};
 use crate::output::failure::Failure;
 
 pub(crate) fn store(global: &Global, command: &Store) -> Result<(), Failure> {
     match command {
-        Store::Show { dir } => show::show(global.output, dir),
-        Store::Compare { dirs } => compare::compare_all(global.output, dirs),
-        Store::Recover { dirs, consent } => recover::recover(global, dirs, *consent),
+        Store::Show { dir, keys } => show::show(global.output, dir, &read_keys(keys)?),
+        Store::Compare { dirs, keys } => {
+            compare::compare_all(global.output, dirs, &read_keys(keys)?)
+        }
+        Store::Recover { dirs, keys, consent } => {
+            recover::recover(global, dirs, &read_keys(keys)?, *consent)
+        }
     }
 }

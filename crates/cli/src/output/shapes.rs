@@ -105,13 +105,44 @@ pub(crate) struct Node {
     node: shapes::Node<u64>,
     /// Null if the node did not respond, or its build does not report a commit.
     commit: Option<String>,
+    /// Null if the store is plain, or the node did not respond.
+    encryption: Option<shapes::Encryption>,
 }
 
 impl Node {
     pub(crate) fn new(node: admin::NodeInfo, survey: &Survey) -> Self {
         let commit = survey.report(node.store).map(|report| report.commit.clone());
-        Self { commit: commit.filter(|it| !it.is_empty()), node: shapes::Node::new(node, survey) }
+        Self {
+            commit: commit.filter(|it| !it.is_empty()),
+            encryption: shapes::Encryption::of(node.store, survey),
+            node: shapes::Node::new(node, survey),
+        }
     }
+
+    /// The cells under [`ENCRYPTION_HEADER`].
+    fn encryption_cells(&self) -> [String; 4] {
+        let none = || "-".to_owned();
+        let Some(it) = &self.encryption else {
+            let is_known = self.node.tls.is_some();
+            let plain = if is_known { size(self.node.used_bytes) } else { none() };
+            return [if is_known { "off".to_owned() } else { none() }, none(), plain, none()];
+        };
+        let (age, plain) = match it.data_key_age_ms {
+            Some(age_ms) => (age(age_ms), size(it.plain_bytes)),
+            None => ("decrypting".to_owned(), none()),
+        };
+        [it.master_key.clone(), age, plain, size(it.retired_bytes)]
+    }
+}
+
+/// The columns that `nodes` adds if a store is encrypted.
+const ENCRYPTION_HEADER: [&str; 4] = ["MASTER KEY", "DATA KEY AGE", "PLAIN", "RETIRED"];
+
+/// A time in its largest unit, such as `3d`.
+fn age(ms: u64) -> String {
+    let mut units = [(86_400_000, 'd'), (3_600_000, 'h'), (60_000, 'm')].into_iter();
+    let (unit_ms, letter) = units.find(|(unit_ms, _)| ms >= *unit_ms).unwrap_or((1000, 's'));
+    format!("{}{letter}", ms / unit_ms)
 }
 
 pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
@@ -131,8 +162,12 @@ pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
     let has_tls = nodes.iter().any(|row| row.node.plaintext_connections.is_some());
     let columns = if has_tls { header.len() } else { header.len() - 2 };
     let mut rows = table([]);
-    rows.set_header(header[..columns].iter().chain(&["COMMIT"]));
-    for Node { node, commit } in nodes {
+    let is_any_encrypted = nodes.iter().any(|row| row.encryption.is_some());
+    let key_columns = if is_any_encrypted { ENCRYPTION_HEADER.len() } else { 0 };
+    rows.set_header(
+        header[..columns].iter().chain(&ENCRYPTION_HEADER[..key_columns]).chain(&["COMMIT"]),
+    );
+    for row @ Node { node, commit, .. } in nodes {
         let state = match node.disk_full {
             true => format!("{}, full", node.state),
             false => node.state.clone(),
@@ -150,9 +185,9 @@ pub(crate) fn nodes_table(nodes: &Vec<Node>) -> Table {
             node.tls.clone().unwrap_or("-".to_owned()),
             node.plaintext_connections.map_or("-".to_owned(), |count| count.to_string()),
         ];
-        rows.add_row(
-            cells[..columns].iter().map(String::as_str).chain([commit.as_deref().unwrap_or("-")]),
-        );
+        let key_cells = row.encryption_cells();
+        let cells = cells[..columns].iter().chain(&key_cells[..key_columns]).map(String::as_str);
+        rows.add_row(cells.chain([commit.as_deref().unwrap_or("-")]));
     }
     rows
 }
@@ -245,7 +280,7 @@ mod tests {
         let node = admin::NodeInfo { store: 1, state: "up".to_owned(), ..Default::default() };
         assert_eq!(
             json(&Node::new(node, &Survey::default())),
-            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null,"commit":null}"#
+            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null,"commit":null,"encryption":null}"#
         );
     }
 

@@ -132,6 +132,35 @@ impl<I: From<u64>> Node<I> {
     }
 }
 
+/// The keys of an encrypted store, and how far its files have them.
+#[doc(hidden)]
+#[derive(Debug, Serialize)]
+pub struct Encryption {
+    pub master_key: String,
+    /// Null while the store is being decrypted.
+    pub data_key: Option<String>,
+    pub data_key_age_ms: Option<u64>,
+    pub plain_bytes: u64,
+    pub retired_bytes: u64,
+    pub rewriting: bool,
+}
+
+impl Encryption {
+    /// `None` if `store` is plain, or has not responded.
+    pub fn of(store: u64, survey: &Survey) -> Option<Self> {
+        let it = survey.report(store)?.encryption.clone()?;
+        let data_key = Some(it.data_key).filter(|id| !id.is_empty());
+        Some(Self {
+            master_key: it.master_key,
+            data_key_age_ms: data_key.is_some().then_some(it.data_key_age_ms),
+            data_key,
+            plain_bytes: it.plain_bytes,
+            retired_bytes: it.retired_bytes,
+            rewriting: it.rewriting,
+        })
+    }
+}
+
 /// A member of a range.
 #[derive(Debug, Serialize)]
 pub struct Replica<I> {

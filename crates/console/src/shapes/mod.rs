@@ -14,6 +14,8 @@ mod open_txns;
 mod rights;
 mod txn;
 
+#[doc(hidden)]
+pub use cluster::Encryption;
 pub use cluster::{Node, ProblemRow, Range, Replica, Setting, Status, Transferred};
 pub use escape::{as_argument, escaped, escaped_lines, hex, is_control};
 pub use explain::{Candidate, Decision, Explanation};

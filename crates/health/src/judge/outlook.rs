@@ -31,6 +31,7 @@ impl Judge<'_> {
         self.certificates(reports);
         self.authorities(reports);
         self.ports(reports);
+        self.encryption(reports);
         self.transactions(reports);
         let leader = self.survey.placement.as_ref().map(|view| view.status.placement_leader);
         if let Some(report) = leader.and_then(|leader| self.survey.report(leader)) {

@@ -8,8 +8,9 @@ use cribwork_proto::cribwork::inspect::inspect_server::Inspect;
 use cribwork_proto::cribwork::inspect::{
     AbortTransactionRequest, AbortTransactionResponse, DiagnosticsRequest, DiagnosticsResponse,
     EventsRequest, EventsResponse, HeatMapRequest, HeatMapResponse, LoadRequest, LoadResponse,
-    ReplicaRequest, ReplicaResponse, ReplicasRequest, ReplicasResponse, SeriesRequest,
-    SeriesResponse, SummaryRequest, SummaryResponse, TransactionsRequest, TransactionsResponse,
+    ReplicaRequest, ReplicaResponse, ReplicasRequest, ReplicasResponse, RotateKeyRequest,
+    RotateKeyResponse, SeriesRequest, SeriesResponse, SummaryRequest, SummaryResponse,
+    TransactionsRequest, TransactionsResponse,
 };
 use cribwork_rpc::ServerError;
 use cribwork_types::{RangeId, RuntimeExt, Timestamp};
@@ -19,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::inspect::abort::HeldLocks;
 use crate::inspect::{events, figures, load, logs, open_transactions, replicas};
-use crate::monitor::settings;
+use crate::monitor::{encryption, settings};
 use crate::state::NodeState;
 
 /// Maximum number of calls that occupy a blocking thread. Reads that miss the block cache need those threads too.
@@ -126,6 +127,19 @@ impl Inspect for InspectService {
         let client = InternalKvClient::new(self.node()?.running()?.pd.clone());
         let locks = self.blocking(move |node| HeldLocks::find(node, start_ts)).await?.into_inner();
         Ok(Response::new(locks.abort(&client).await?))
+    }
+
+    async fn rotate_key(&self, _: Request<RotateKeyRequest>) -> Reply<RotateKeyResponse> {
+        self.blocking(|node| {
+            let store = node.running()?.store().get();
+            let Some(keys) = node.engine.encryption().filter(|_| node.config.encryption.is_on())
+            else {
+                return Ok(RotateKeyResponse { store, encryption: None });
+            };
+            keys.retire_keys(node.runtime.wall_ms())?;
+            Ok(RotateKeyResponse { store, encryption: encryption(node) })
+        })
+        .await
     }
 
     async fn diagnostics(&self, _: Request<DiagnosticsRequest>) -> Reply<DiagnosticsResponse> {

@@ -6,7 +6,7 @@ use std::sync::Weak;
 
 use cribwork_health::{Problem, ProblemKind};
 use cribwork_proto::cribwork::admin::NodeInfo;
-use cribwork_proto::cribwork::monitor::{NamespaceUsage, NodeReport, Stall};
+use cribwork_proto::cribwork::monitor::{NamespaceUsage, NodeReport, Stall, StoreEncryption};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
@@ -25,6 +25,7 @@ impl Collector for HealthMetrics {
         encode_namespaces(&mut encoder, &report.namespaces)?;
         if let Some(store) = &report.node {
             encode_store(&mut encoder, store)?;
+            encode_encryption(&mut encoder, report.encryption.as_ref())?;
             encode_stalls(&mut encoder, store.store, &report.stalls)?;
         }
         // A former placement leader must not keep publishing its last figures.
@@ -65,6 +66,24 @@ fn encode_store(encoder: &mut DescriptorEncoder<'_>, it: &NodeInfo) -> fmt::Resu
         ("disk_capacity_bytes", "Size of the store's file system", it.capacity_bytes),
     ];
     encode_gauges(encoder, "cribwork_", &gauges)
+}
+
+fn encode_encryption(
+    encoder: &mut DescriptorEncoder<'_>,
+    it: Option<&StoreEncryption>,
+) -> fmt::Result {
+    let it = it.cloned().unwrap_or_default();
+    let gauges = [
+        ("data_key_age_seconds", "Age of the data key of new files", it.data_key_age_ms / 1000),
+        ("data_keys", "Data keys of the store", it.data_keys),
+        ("plain_bytes", "Files that are still to be encrypted", it.plain_bytes),
+        ("retired_bytes", "Files that still have a retired data key", it.retired_bytes),
+    ];
+    encode_gauges(encoder, "cribwork_encryption_", &gauges)?;
+    let (name, help) = ("cribwork_encryption_enabled", "1 while new files are encrypted");
+    let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    let labels = [("master_key", it.master_key.as_str()), ("data_key", it.data_key.as_str())];
+    gauge.encode_family(&labels)?.encode_gauge(&i64::from(!it.data_key.is_empty()))
 }
 
 fn encode_node(encoder: &mut DescriptorEncoder<'_>, it: &NodeReport) -> fmt::Result {

@@ -35,7 +35,7 @@ use crate::inspect::{events, figures, load, saved};
 use crate::state::{NodeState, PeerChange, RunningStore};
 pub(crate) use catch_up::{backlog, caught_up};
 pub(crate) use connection_metrics::ConnectionMetrics;
-pub(crate) use report::{report, scanned_report, settings, stop_check};
+pub(crate) use report::{encryption, report, scanned_report, settings, stop_check};
 
 /// Interval between checks of the peers: half of the default liveness timeout.
 const PEERS_PERIOD: Duration = Duration::from_millis(250);

@@ -11,6 +11,7 @@ use cribwork_placement::StoreState;
 use cribwork_proto::cribwork::admin::NodeInfo;
 use cribwork_proto::cribwork::monitor::{
     LaggingReplica, Link, NamespaceUsage, NodeReport, NodeSetting, PortAccess, Stall,
+    StoreEncryption,
 };
 use cribwork_proto::cribwork::namespaces::Summary;
 use cribwork_proto::cribwork::security::{AuthMode, TlsLevel};
@@ -57,6 +58,7 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
         not_ready: node.readiness().err().unwrap_or_default(),
         stopping: node.stopping.load(Ordering::Acquire),
         ports: ports(node),
+        encryption: encryption(node),
         plaintext_connections: node.guard.plaintext_clients(),
         ..NodeReport::default()
     };
@@ -75,6 +77,21 @@ pub(crate) fn report(node: &NodeState) -> NodeReport {
         }
     }
     report
+}
+
+/// `None` if the store is plain.
+pub(crate) fn encryption(node: &NodeState) -> Option<StoreEncryption> {
+    let status = node.engine.encryption()?.status()?;
+    let age_ms = |(_, created_ms)| node.runtime.wall_ms().saturating_sub(created_ms);
+    Some(StoreEncryption {
+        master_key: status.master_key.to_string(),
+        data_key: status.data_key.map(|(id, _)| id.to_string()).unwrap_or_default(),
+        data_key_age_ms: status.data_key.map_or(0, age_ms),
+        data_keys: status.data_keys as u64,
+        plain_bytes: status.plain_bytes,
+        retired_bytes: status.retired_bytes,
+        rewriting: status.is_rewriting,
+    })
 }
 
 /// Adds this node's view of the other stores and of the placement group.

@@ -53,17 +53,21 @@ pub(crate) async fn find_cluster(node: Arc<NodeState>) {
     }
 }
 
-/// True if the placement driver has rejected the request itself, so that a retry is unlikely to help.
+/// True if the request itself is at fault, so that a retry is unlikely to help.
 fn is_refusal(error: &ServerError) -> bool {
     // During `init`, a planned node may try to register before it has received the plan.
     let awaits_init = error.to_string().contains(AWAITS_INIT);
-    matches!(error, ServerError::Remote { .. }) && !error.is_retryable() && !awaits_init
+    let is_final = matches!(error, ServerError::Remote { .. }) && !error.is_retryable();
+    (is_final && !awaits_init) || matches!(error, ServerError::Config(_))
 }
 
 async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerError> {
     let response = node.identify(address, 0).await?;
     if response.cluster_id == 0 || response.instance == node.instance {
         return Err(ServerError::Uninitialised);
+    }
+    if node.config.encryption.is_on() {
+        check_level_for_encryption(response.cluster_level)?;
     }
     // Held across the call: a concurrent `init` that reaches this node waits, and then finds it already a member.
     let _joining = node.joining.lock().await;
@@ -99,6 +103,18 @@ async fn try_join(node: &Arc<NodeState>, address: &str) -> Result<(), ServerErro
         node.guard.install(&node.records, policy)?;
     }
     node.become_member(identity, plan_for_new_store(response)).await
+}
+
+/// An encrypted store joins only a cluster that can no longer return to an older build.
+fn check_level_for_encryption(cluster_level: Option<u32>) -> Result<(), ServerError> {
+    match cluster_level.map(FeatureLevel) {
+        Some(FeatureLevel(0)) => Err(ServerError::Uninitialised),
+        Some(level) if level >= FeatureLevel::ENCRYPTION => Ok(()),
+        _ => Err(ServerError::Config(format!(
+            "an encrypted store joins only a cluster at feature level {}: upgrade all nodes, and do not hold the level",
+            FeatureLevel::ENCRYPTION
+        ))),
+    }
 }
 
 /// The bootstrap plan of a store that joins later: the existing stores, and no initial ranges.

@@ -115,7 +115,15 @@ impl Node {
         let NodeOptions { config, runtime, network, .. } = options;
         let config = NodeSettings::from_parts(config, extra);
         config.check()?;
-        let (limits, security, etcd) = (config.limits, config.security.clone(), &config.etcd);
+        let (limits, mut security, etcd) = (config.limits, config.security.clone(), &config.etcd);
+        if config.encryption.is_on() {
+            if options.engine.is_some() {
+                let why = "a node cannot encrypt an engine that its program has opened";
+                return Err(ServerError::Config(why.to_owned()));
+            }
+            // Logs are files too.
+            security.redact.get_or_insert(true);
+        }
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let admission =
             Admission::new(limits.commands().admission(limits.messages()), runtime.clone());

@@ -1,6 +1,7 @@
 //! Starting and stopping a node.
 //!
 //! - `lifecycle`: [`Node::start`] and [`RunningNode`].
+//! - `master_keys`: reads the keys of an encrypted store.
 //! - `open_store`: opens the data directory. `rebuild_check` decides whether a damaged store may be replaced.
 //! - `bootstrap`: initialises a new cluster.
 //! - `join`: joins an existing cluster, or finds it again after a restart.
@@ -11,6 +12,7 @@
 mod bootstrap;
 pub(crate) mod join;
 mod lifecycle;
+mod master_keys;
 mod open_store;
 mod rebuild_check;
 mod recovery;

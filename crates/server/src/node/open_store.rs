@@ -15,7 +15,7 @@ use cribwork_security::Guard;
 use cribwork_types::{CodedError, Runtime};
 use tokio_util::sync::CancellationToken;
 
-use super::rebuild_check;
+use super::{master_keys, rebuild_check};
 use crate::lineage::check_before_start;
 use crate::state::FatalHook;
 
@@ -105,7 +105,8 @@ pub(crate) async fn open(
             "the volume is small: using smaller memtables and a smaller write-ahead log"
         );
     }
-    let open = || RocksEngine::open(dir, options.clone());
+    let keys = master_keys::read(config, runtime).await?;
+    let open = || RocksEngine::open_with(dir, options.clone(), &keys);
     let noted = noted_damage(dir)?;
     if !config.rebuild_damaged {
         if let Some(why) = noted {

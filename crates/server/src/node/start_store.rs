@@ -282,6 +282,7 @@ fn start_collector(node: &NodeState, parts: &Started, sizes: &Arc<RangeSizes>) -
         sizes: sizes.clone(),
         runtime: runtime.clone(),
         metrics: metrics.clone(),
+        data_key_lifetime: node.config.encryption.data_key_lifetime,
     };
     runtime.spawn_worker("gc-compaction", Box::pin(compaction.run(node.stop.clone())));
     let collector = Collector::new(CollectorParts {

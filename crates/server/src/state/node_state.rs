@@ -134,6 +134,7 @@ impl NodeState {
             Some(identity) => identity.cluster,
             None => self.records.plan()?.map_or(ClusterId(0), |plan| plan.cluster),
         };
+        let level = self.running().ok().and_then(|running| running.multi.features());
         Ok(IdentifyResponse {
             cluster_id: cluster.get(),
             store_id: identity.map_or(0, |identity| identity.store.get()),
@@ -141,6 +142,7 @@ impl NodeState {
             http: self.http.clone(),
             zone: self.config.zone.clone(),
             instance: self.instance,
+            cluster_level: Some(level.unwrap_or_default().0),
         })
     }
 

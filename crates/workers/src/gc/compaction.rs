@@ -5,13 +5,14 @@
 //! large share of its space ([`space`](super::space)). While the disk is full, any deleted value does.
 //!
 //! The same thread rewrites the table files of older releases, once. They have no properties, so every sweep, increment
-//! and feed would have to scan them. It also frees the dead values in blob files.
+//! and feed would have to scan them. It also frees the dead values in blob files, and
+//! brings the files of an encrypted store to its keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cribwork_engine::{Engine, EngineError};
+use cribwork_engine::{Encryption, Engine, EngineError};
 use cribwork_multiraft::{DiskUsage, MultiRaft, Replica};
 use cribwork_types::{Cf, KeyRange, RangeId, Runtime, RuntimeExt, namespace};
 use tokio_util::sync::CancellationToken;
@@ -79,6 +80,7 @@ pub struct Compaction {
     pub sizes: Arc<RangeSizes>,
     pub runtime: Arc<dyn Runtime>,
     pub metrics: GcMetrics,
+    pub data_key_lifetime: Duration,
 }
 
 impl Compaction {
@@ -125,6 +127,9 @@ impl Compaction {
             }
             self.repeat(|| self.rewrite_old_file()).await;
             self.repeat(|| self.engine.maintain_blob_files(is_full)).await;
+            if let Some(encryption) = self.engine.encryption() {
+                self.maintain_encryption(&*encryption).await;
+            }
             let interval = if is_full { FULL_LOGS_INTERVAL_MIN } else { LOGS_INTERVAL_MIN };
             if logs_due && logs_at.is_none_or(|at| self.runtime.now() >= at + interval) {
                 (logs_due, logs_at) = (false, Some(self.runtime.now()));
@@ -186,12 +191,24 @@ impl Compaction {
         Ok(compacted)
     }
 
-    /// Rewrites a file of an older release, unless that would add to a shortage of space or a backlog of compactions.
-    fn rewrite_old_file(&self) -> Result<bool, EngineError> {
+    /// False if a rewrite would add to a shortage of space or a backlog of compactions.
+    fn may_rewrite(&self) -> bool {
         let space = self.engine.disk_space();
-        if space.available_bytes < REWRITE_SPACE_MIN.min(space.capacity_bytes / 10)
-            || self.engine.write_pressure() > 0.0
+        space.available_bytes >= REWRITE_SPACE_MIN.min(space.capacity_bytes / 10)
+            && self.engine.write_pressure() <= 0.0
+    }
+
+    async fn maintain_encryption(&self, encryption: &dyn Encryption) {
+        if let Err(error) = encryption.rotate_if_due(self.runtime.wall_ms(), self.data_key_lifetime)
         {
+            tracing::warn!(%error, "cannot rotate the data key");
+        }
+        self.repeat(|| Ok(self.may_rewrite() && encryption.rewrite_one()?)).await;
+    }
+
+    /// Rewrites a file of an older release.
+    fn rewrite_old_file(&self) -> Result<bool, EngineError> {
+        if !self.may_rewrite() {
             return Ok(false);
         }
         let Some(span) = self.engine.rewrite_old_file()? else { return Ok(false) };

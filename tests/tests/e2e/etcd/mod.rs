@@ -20,7 +20,7 @@ use self::client::Etcd;
 /// How long any one step may take.
 const LIMIT: Duration = Duration::from_secs(60);
 /// The settings of a node that serves the namespace `default` on a free port.
-const DEFAULT_PORT: &str = "etcd.listen = '127.0.0.1:0'\n";
+pub(crate) const DEFAULT_PORT: &str = "etcd.listen = '127.0.0.1:0'\n";
 
 /// Starts a cluster whose nodes have `settings`, and waits until it serves.
 fn cluster_with(nodes: usize, settings: &str) -> Cluster {
@@ -32,6 +32,11 @@ fn start(nodes: usize) -> (Cluster, Etcd) {
     let mut cluster = cluster_with(nodes, DEFAULT_PORT);
     let etcd = connect(&mut cluster, 0, "default");
     (cluster, etcd)
+}
+
+/// Puts a key through the first node's port of `default`.
+pub(crate) fn put(cluster: &mut Cluster, key: String, value: Vec<u8>) {
+    connect(cluster, 0, "default").put(key, value).unwrap();
 }
 
 /// Connects to a node's port of `namespace`, and waits until it serves.

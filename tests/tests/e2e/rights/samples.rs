@@ -65,7 +65,7 @@ const EMPTY: [(Need, &str, &str); 35] = [
     (Need::Monitor, "cribwork.admin.Admin", "Status Nodes Ranges GetRange Explain Config"),
     (Need::Monitor, "cribwork.monitor.Monitor", "Report"),
     (Need::Monitor, "cribwork.inspect.Inspect", "Replica Replicas Events Series Summary HeatMap Transactions Load"),
-    (Need::Admin, "cribwork.inspect.Inspect", "Diagnostics AbortTransaction"),
+    (Need::Admin, "cribwork.inspect.Inspect", "Diagnostics AbortTransaction RotateKey"),
     (
         Need::Operate,
         "pdpb.PD",

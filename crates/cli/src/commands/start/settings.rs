@@ -1,8 +1,8 @@
 //! Resolves a node's settings. In order of precedence: flags, environment variables, the file, the defaults.
 
 use cribwork_server::{
-    Config, ConsoleConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig, ExtraConfig, LogFormat,
-    ServerError, TraceConfig, parse_duration, parse_size,
+    Config, ConsoleConfig, EncryptionConfig, EtcdConfig, EtcdNamespace, EtcdPortConfig,
+    ExtraConfig, LogFormat, ServerError, TraceConfig, parse_duration, parse_size,
 };
 use cribwork_types::namespace::Name;
 
@@ -21,9 +21,19 @@ pub(super) struct Settings {
 impl Settings {
     /// Every setting as a dotted key and a TOML value.
     pub(super) fn listed(&self) -> Vec<(String, String)> {
+        self.listed_with(&self.extra.encryption)
+    }
+
+    /// The same without what may be secret.
+    pub(super) fn listed_for_log(&self) -> Vec<(String, String)> {
+        self.listed_with(&self.extra.encryption.without_commands())
+    }
+
+    fn listed_with(&self, encryption: &EncryptionConfig) -> Vec<(String, String)> {
         let fixed = [
             self.config.settings(&self.extra.limits),
             self.extra.security.settings(),
+            encryption.settings(),
             self.extra.etcd.settings(),
             self.extra.console.settings(),
             self.extra.trace.settings(),
@@ -89,8 +99,28 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
     set(&mut trace.endpoint, node.trace_endpoint.clone().filter(|url| !url.trim().is_empty()));
     set(&mut trace.sample, value("trace-sample", &node.trace_sample, TraceConfig::parse_sample)?);
     traces::endpoint(trace)?;
+    set_encryption(&mut extra.encryption, node)?;
     resolve_paths(&mut config, &mut extra)?;
+    extra.encryption.check(&config.data_dir)?;
     Ok(Settings { config, extra, memory })
+}
+
+/// A flag for a key replaces the file's setting for that key, whether that names a file or a command.
+fn set_encryption(encryption: &mut EncryptionConfig, node: &NodeFlags) -> Result<(), ServerError> {
+    let command = |text: &Option<String>| text.clone().filter(|text| !text.trim().is_empty());
+    let key_command = command(&node.encryption_key_command);
+    if node.encryption_key_file.is_some() || key_command.is_some() {
+        encryption.key_file.clone_from(&node.encryption_key_file);
+        encryption.key_command = key_command;
+    }
+    let old_key_command = command(&node.old_encryption_key_command);
+    if node.old_encryption_key_file.is_some() || old_key_command.is_some() {
+        encryption.old_key_file.clone_from(&node.old_encryption_key_file);
+        encryption.old_key_command = old_key_command;
+    }
+    let decrypts = value("decrypt-store", &node.decrypt_store, Config::parse_bool)?;
+    set(&mut encryption.decrypt_store, decrypts);
+    Ok(())
 }
 
 /// Applies the flags of the port of the namespace `default`.
@@ -147,6 +177,8 @@ fn resolve_paths(config: &mut Config, extra: &mut ExtraConfig) -> Result<(), Ser
         &mut files.cert,
         &mut files.key,
         &mut files.audit_log,
+        &mut extra.encryption.key_file,
+        &mut extra.encryption.old_key_file,
     ];
     let of_ports = extra
         .etcd

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use comfy_table::Table;
+use cribwork_encryption::MasterKey;
 use cribwork_multiraft::{Comparison, Outcome, RangeComparison, StoreView, compare};
 use cribwork_types::{CodedError, RangeId};
 use serde::Serialize;
@@ -127,8 +128,13 @@ impl Compared {
     }
 }
 
-pub(super) fn compare_all(format: Format, dirs: &[PathBuf]) -> Result<(), Failure> {
-    let opened = dirs.iter().map(|dir| OpenedStore::new(dir)).collect::<Result<Vec<_>, _>>()?;
+pub(super) fn compare_all(
+    format: Format,
+    dirs: &[PathBuf],
+    keys: &[MasterKey],
+) -> Result<(), Failure> {
+    let opened =
+        dirs.iter().map(|dir| OpenedStore::new(dir, keys)).collect::<Result<Vec<_>, _>>()?;
     check_same_cluster(&opened)?;
     let views: Vec<_> = opened.iter().map(|it| it.store.view()).collect();
     let stores: Vec<_> = opened

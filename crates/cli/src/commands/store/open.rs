@@ -3,10 +3,21 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cribwork_engine::{StoppedStore, StoreIdentity};
+use cribwork_encryption::{KeySource, MasterKey};
+use cribwork_engine::{EngineError, StoppedStore, StoreIdentity};
+use cribwork_server::{EncryptionConfig, ServerError};
 use cribwork_types::{CodedError, RangeId, StoreId};
 
+use crate::args::MasterKeys;
 use crate::output::failure::Failure;
+
+pub(super) fn read_keys(flags: &MasterKeys) -> Result<Vec<MasterKey>, Failure> {
+    let files = flags.encryption_key_file.iter().cloned().map(KeySource::File);
+    let commands = flags.encryption_key_command.iter().cloned().map(KeySource::Command);
+    let limit = EncryptionConfig::default().key_timeout;
+    let keys: Result<_, String> = files.chain(commands).map(|source| source.load(limit)).collect();
+    keys.map_err(|why| ServerError::Engine(EngineError::key(why)).into())
+}
 
 /// A stopped node's store, opened read-only.
 pub(super) struct OpenedStore {
@@ -16,8 +27,8 @@ pub(super) struct OpenedStore {
 }
 
 impl OpenedStore {
-    pub(super) fn new(dir: &Path) -> Result<Self, Failure> {
-        let store = StoppedStore::open(dir).map_err(|error| dir_failure(dir, &error))?;
+    pub(super) fn new(dir: &Path, keys: &[MasterKey]) -> Result<Self, Failure> {
+        let store = StoppedStore::open_with(dir, keys).map_err(|error| dir_failure(dir, &error))?;
         let identity = store.identity().map_err(|error| dir_failure(dir, &error))?;
         let identity = identity.ok_or_else(|| {
             let message = format!("{}: this store has not joined a cluster yet", dir.display());

@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use comfy_table::Table;
-use cribwork_engine::{Engine, EngineOptions, EngineSnapshot, RocksEngine};
+use cribwork_encryption::MasterKey;
+use cribwork_engine::{
+    EncryptionGoal, Engine, EngineOptions, EngineSnapshot, RocksEngine, StoreKeys,
+};
 use cribwork_multiraft::{Continuation, Loss, RecoveredRange, StoreView};
 use cribwork_server::{ClusterRecovery, ServerError, TokioRuntime, tokio_runtime};
 use cribwork_types::{RangeId, StoreId};
@@ -28,24 +31,30 @@ struct Survivor {
 }
 
 impl Survivor {
-    fn open(dir: &Path, to_write: bool) -> Result<Self, Failure> {
+    fn open(dir: &Path, keys: &[MasterKey], to_write: bool) -> Result<Self, Failure> {
         // Open read-only first, which does not create a store if there is none.
-        let OpenedStore { dir, identity, store: stopped } = OpenedStore::new(dir)?;
+        let OpenedStore { dir, identity, store: stopped } = OpenedStore::new(dir, keys)?;
         let store = identity.store;
         if !to_write {
             return Ok(Self { dir, store, snapshot: stopped.view(), engine: None });
         }
         drop(stopped);
-        let engine = RocksEngine::open(&dir, EngineOptions::default());
+        let keys = StoreKeys { masters: keys.to_vec(), goal: EncryptionGoal::Unchanged };
+        let engine = RocksEngine::open_with(&dir, EngineOptions::default(), &keys);
         let engine = engine.map_err(|error| dir_failure(&dir, &error))?;
         Ok(Self { dir, store, snapshot: engine.snapshot(), engine: Some(engine) })
     }
 }
 
-pub(crate) fn recover(global: &Global, dirs: &[PathBuf], consent: Consent) -> Result<(), Failure> {
+pub(crate) fn recover(
+    global: &Global,
+    dirs: &[PathBuf],
+    keys: &[MasterKey],
+    consent: Consent,
+) -> Result<(), Failure> {
     let asks = consent.asks();
     if asks {
-        let planned = run(dirs, false)?;
+        let planned = run(dirs, keys, false)?;
         stderr_line(&render(&recovered_table(&planned)));
         let names: Vec<_> = dirs.iter().map(|dir| dir.display().to_string()).collect();
         let (mut plan, id) = (Plan::new(names.join(", ")), planned.cluster_id);
@@ -59,17 +68,17 @@ pub(crate) fn recover(global: &Global, dirs: &[PathBuf], consent: Consent) -> Re
         consent.announce(global, &plan)?;
     }
     // A script writes only with --yes.
-    let recovered = run(dirs, asks || (consent.yes && !consent.dry_run))?;
+    let recovered = run(dirs, keys, asks || (consent.yes && !consent.dry_run))?;
     print(global.output, &recovered, recovered_table)?;
     stderr_line(&recovered.advice());
     Ok(())
 }
 
-fn run(dirs: &[PathBuf], writes: bool) -> Result<Recovered, Failure> {
+fn run(dirs: &[PathBuf], keys: &[MasterKey], writes: bool) -> Result<Recovered, Failure> {
     let tokio = tokio_runtime(1).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
     let survivors =
-        dirs.iter().map(|dir| Survivor::open(dir, writes)).collect::<Result<Vec<_>, _>>()?;
+        dirs.iter().map(|dir| Survivor::open(dir, keys, writes)).collect::<Result<Vec<_>, _>>()?;
     check_distinct(survivors.iter().map(|it| (it.store, &*it.dir)))?;
     let views: Vec<_> =
         survivors.iter().map(|it| StoreView { store: it.store, snapshot: &*it.snapshot }).collect();

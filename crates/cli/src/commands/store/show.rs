@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use comfy_table::Table;
+use cribwork_encryption::MasterKey;
 use cribwork_engine::{EngineError, EngineSnapshot, TableFile};
 use cribwork_multiraft::{Checksum, checksums};
 use cribwork_types::{Cf, KeyRange, RangeId};
@@ -70,8 +71,8 @@ impl From<Checksum> for ShownRange {
     }
 }
 
-pub(super) fn show(format: Format, dir: &Path) -> Result<(), Failure> {
-    let OpenedStore { identity, store, .. } = OpenedStore::new(dir)?;
+pub(super) fn show(format: Format, dir: &Path, keys: &[MasterKey]) -> Result<(), Failure> {
+    let OpenedStore { identity, store, .. } = OpenedStore::new(dir, keys)?;
     let view = store.view();
     let mut files: BTreeMap<Cf, Vec<TableFile>> = BTreeMap::new();
     for file in store.table_files().map_err(|error| dir_failure(dir, &error))? {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::answer::{Answer, Extended, Meta, is_old_build};
 use crate::api::sources::{Cluster, Reading};
-use crate::shapes::{Id, Node, ProblemRow, Status};
+use crate::shapes::{Encryption, Id, Node, ProblemRow, Status};
 
 /// Uses only current readings: an earlier one would make a dead node look healthy.
 async fn survey(cluster: &Cluster, meta: &mut Meta) -> Survey {
@@ -86,6 +86,7 @@ fn node_row(
         "connections": summary.map(|it| it.connections),
         "free_bytes": summary.and_then(|it| it.disk_free_bytes),
         "reserve_bytes": summary.and_then(|it| it.disk_reserve_bytes),
+        "encryption": Encryption::of(node.store, survey),
         "figures": figures,
         "links": report.map(links).unwrap_or_default(),
     });

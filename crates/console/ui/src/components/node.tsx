@@ -16,6 +16,9 @@ export function NodeState({ node }: { node: Node }): JSX.Element {
       {node.disk_full && <Badge tone="bad">Disk full</Badge>}
       {node.not_ready && <Badge tone="warn">Not ready</Badge>}
       {node.old_build && <Badge tone="warn">Older build</Badge>}
+      {node.encryption?.data_key && (
+        <Badge tone="neutral">{node.encryption.plain_bytes > 0 ? "Encrypting" : "Encrypted"}</Badge>
+      )}
       {node.placement_leader && <Badge tone="accent">Placement leader</Badge>}
     </span>
   );
@@ -50,4 +53,18 @@ export function Certificate({ node, now }: { node: Node; now: number }): JSX.Ele
   ) : (
     <Badge tone={left < CERTIFICATE_WARNING_MS ? "warn" : "neutral"}>{duration(left)} left</Badge>
   );
+}
+
+/** The facts about a store's encryption at rest. */
+export function encryptionFacts({ encryption, version }: Node): Record<string, string> {
+  if (encryption === null) return { Encryption: version === null ? NONE : "off" };
+  const { master_key, data_key, data_key_age_ms, plain_bytes, retired_bytes } = encryption;
+  if (data_key === null) return { "Master key": master_key, "Left to decrypt": bytes(retired_bytes) };
+  return {
+    "Master key": master_key,
+    "Data key": data_key,
+    "Data key's age": duration(data_key_age_ms),
+    "Still plain": bytes(plain_bytes),
+    "Under retired keys": bytes(retired_bytes),
+  };
 }

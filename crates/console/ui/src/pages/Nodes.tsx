@@ -4,7 +4,7 @@ import type { Node } from "../api/types";
 import { Empty, Facts, Notice, PageHead, Prose } from "../components/basics";
 import { ChangeButton } from "../components/forms";
 import { NodeLink } from "../components/links";
-import { Certificate, Disk, hasFigures, NodeState } from "../components/node";
+import { Certificate, Disk, encryptionFacts, hasFigures, NodeState } from "../components/node";
 import { Panel } from "../components/Panel";
 import { Table } from "../components/Table";
 import { NONE, bytes, count, duration } from "../core/format";
@@ -126,6 +126,7 @@ export function NodeDetail({ id }: { id: string }): JSX.Element {
                   "HTTP address": node.http || NONE,
                   TLS: node.tls ?? NONE,
                   Certificate: <Certificate node={node} now={meta.time_ms} />,
+                  ...encryptionFacts(node),
                 }}
               />
             </>
