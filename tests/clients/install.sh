@@ -335,6 +335,7 @@ install_guides() {
   install_etcd_programs
   install_monitoring
   provide jq "jq" "" "jq"
+  provide openssl "OpenSSL 3 or newer" "openssl=3" "openssl"
   provide shaping "tc and nft" "" "iproute2 nftables"
 }
 

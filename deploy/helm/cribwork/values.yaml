@@ -43,6 +43,17 @@ tls:
   # accept, peers or required. To turn TLS on in a running cluster, begin with accept.
   mode: required
 
+# Set secretName to encrypt the stores.
+encryption:
+  # A Secret with the master key: 64 hexadecimal digits.
+  secretName: ""
+  # The key's name in that Secret.
+  key: master.key
+  # To change the master key, add the new one to the Secret, and name the one that the stores have here.
+  oldKey: ""
+  # To turn encryption off, set this. Remove secretName once `cribwork nodes` shows no key.
+  decryptStore: false
+
 console:
   # auto, open or "off". While auth is off, auto answers only through `kubectl port-forward`.
   mode: auto

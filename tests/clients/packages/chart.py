@@ -45,7 +45,10 @@ class Release:
 
 
 def create_secrets(directory: Path, *hosts: str) -> None:
-    """Create a directory for each Secret: `certs` as the manual makes it, and the two of cert-manager."""
+    """Create a directory for each Secret: `certs` as the manual makes it, the two of cert-manager, and `keys`."""
+    (directory / "keys").mkdir(exist_ok=True)
+    for name, digit in ("first", "1"), ("second", "2"):
+        (directory / "keys" / name).write_text(digit * 64)
     certs = directory / "certs"
     output(binary(), "cert", "init", "--certs-dir", certs)
     output(binary(), "cert", "node", *hosts, "--certs-dir", certs)

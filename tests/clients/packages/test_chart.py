@@ -20,6 +20,7 @@ VARIANTS: dict[str, Values] = {
         "storage": {"className": "fast"},
         "tls": {"certManager": CERT_MANAGER},
         "console": {"mode": "open", "hosts": ["a.example.net", "b.example.net"]},
+        "encryption": {"secretName": "keys", "key": "second", "oldKey": "first"},
         "etcd": {"enabled": True},
         "podMonitor": {"enabled": True, "labels": {"release": "prometheus"}, "endpoint": {"scheme": "https"}},
         "config": '[log]\nlevel = "debug"\n',
@@ -103,6 +104,8 @@ def test_the_binary_accepts_the_commands(variant: str, tmp_path: Path) -> None:
         output(node.command[0], "cert", "check", f"--host=db-cribwork-1.{DOMAIN}", env=node.env)
     if variant == "everything":
         assert (config["log"]["level"], config["workers"], config["rebuild-damaged"]) == ("debug", 3, True)
+        keys = [Path(config["encryption"][name]).read_text()[0] for name in ("old-key-file", "key-file")]
+        assert keys == ["1", "2"]
         assert config["etcd"]["advertise"] == f"db-cribwork-1.{DOMAIN}:2379"
     # An unknown flag before --help is an error.
     output(*Pod(release, "Job", "init", tmp_path).command, "--help")

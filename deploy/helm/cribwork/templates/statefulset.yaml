@@ -6,6 +6,7 @@
 {{- /* `helm upgrade --reuse-values` from an older chart has no stopWaitSeconds. */}}
 {{- $stopWait := hasKey .Values "stopWaitSeconds" | ternary .Values.stopWaitSeconds 3600 | int }}
 {{- if lt (int .Values.replicas) 3 }}{{ $stopWait = 0 }}{{ end }}
+{{- $encryption := merge (dict) (.Values.encryption | default dict) (dict "key" "master.key") }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -65,6 +66,15 @@ spec:
             {{- end }}
             {{- if $tls }}
             - --tls={{ .Values.tls.mode }}
+            {{- end }}
+            {{- if $encryption.secretName }}
+            - --encryption-key-file=/etc/cribwork/encryption/master.key
+            {{- if $encryption.oldKey }}
+            - --old-encryption-key-file=/etc/cribwork/encryption/old.key
+            {{- end }}
+            {{- if $encryption.decryptStore }}
+            - --decrypt-store
+            {{- end }}
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
@@ -128,6 +138,9 @@ spec:
             {{- if $tls }}
             - {name: certs, mountPath: /etc/cribwork/certs, readOnly: true}
             {{- end }}
+            {{- if $encryption.secretName }}
+            - {name: encryption, mountPath: /etc/cribwork/encryption, readOnly: true}
+            {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
@@ -136,6 +149,19 @@ spec:
             name: {{ $name }}
         {{- if $tls }}
         {{- include "cribwork.certsVolume" . | nindent 8 }}
+        {{- end }}
+        {{- if $encryption.secretName }}
+        - name: encryption
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: {{ quote $encryption.secretName }}
+                  items:
+                    - {key: {{ quote $encryption.key }}, path: master.key}
+                    {{- with $encryption.oldKey }}
+                    - {key: {{ quote . }}, path: old.key}
+                    {{- end }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
