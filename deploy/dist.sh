@@ -55,6 +55,9 @@ stage() {
   install -Dm644 -t "$share/doc/cribwork" LICENSE docs/*.md
   install -Dm644 -t "$share/doc/cribwork/reference" docs/reference/*.md
   install -Dm644 -t "$share/doc/cribwork/images" docs/images/*
+  # In a package the changelog is beside the guides, and not above them.
+  sed 's|](docs/|](|g' CHANGELOG.md >"$share/doc/cribwork/CHANGELOG.md"
+  sed -i 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' "$share"/doc/cribwork/{,reference/}*.md
   console_licences | python3 deploy/notices.py >"$share/doc/cribwork/THIRD-PARTY-NOTICES"
 }
 
@@ -78,7 +81,9 @@ build_deb() {
   install -Dm644 deploy/debian/lintian-overrides "$root/usr/share/lintian/overrides/cribwork"
   printf 'cribwork (%s) stable; urgency=medium\n\n  * Cribwork %s.\n\n -- %s  %s\n' "$deb_version" "$version" \
     "$maintainer" "$(date --utc --rfc-email --date "@$SOURCE_DATE_EPOCH")" >"$doc/changelog.Debian"
-  gzip -9n "$doc"/{changelog.Debian,THIRD-PARTY-NOTICES} "$root"/usr/share/man/man1/*
+  # Debian's policy asks for this name. The manual links to the other.
+  cp "$doc/CHANGELOG.md" "$doc/changelog"
+  gzip -9n "$doc"/{changelog,changelog.Debian,THIRD-PARTY-NOTICES} "$root"/usr/share/man/man1/*
   install -m755 deploy/debian/{postinst,prerm,postrm} "$root/DEBIAN"
   (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
   libraries=$(library_packages)

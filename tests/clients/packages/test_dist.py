@@ -76,6 +76,15 @@ def test_the_tarball_has_the_pages_that_its_files_refer_to(unpacked: Path) -> No
     check_links(unpacked, "/usr/local")
 
 
+def test_the_changelog_and_the_manual_link_to_each_other(unpacked: Path) -> None:
+    for name in "CHANGELOG.md", "upgrades.md", "reference/compatibility.md":
+        page = unpacked / "share/doc/cribwork" / name
+        links = re.findall(r"\]\(([^)#]+)", page.read_text())
+        checked = [link for link in links if "CHANGELOG.md" in (name, Path(link).name)]
+        assert checked, name
+        assert [link for link in checked if not (page.parent / link).is_file()] == [], name
+
+
 def test_the_notices_cover_rust_c_and_javascript(unpacked: Path) -> None:
     notices = (unpacked / "share/doc/cribwork/THIRD-PARTY-NOTICES").read_text()
     for expected in "\nopenraft ", "Tokio Contributors", "The LevelDB Authors", "LZ4 Library", "\npreact ", "\nuplot ":
@@ -89,6 +98,7 @@ def test_the_deb_has_debians_paths_and_dependencies(deb: Path, tmp_path: Path) -
     assert "ExecStart=/usr/bin/cribwork start" in only(tmp_path, "**/cribwork@.service").read_text()
     assert (tmp_path / "usr/share/zsh/vendor-completions/_cribwork").is_file()
     assert (tmp_path / "usr/share/cribwork/proto/cribwork/coordinator.proto").is_file()
+    assert (tmp_path / "usr/share/doc/cribwork/changelog.gz").is_file()
     check_links(tmp_path / "usr", "/usr")
     assert "libc6 (>= " in output("dpkg-deb", "--field", deb, "Depends")
 
