@@ -9,7 +9,8 @@
     with cribwork.Client("127.0.0.1:20160") as db:
         db.run(transfer)
 
-Calls retry and move to other nodes until their timeout. After any `Error` except `OutcomeUnknown`, nothing has changed.
+A call retries and moves to other nodes until its timeout. If it raises `OutcomeUnknown`, its changes may have been
+made. Any other `Error` means that the transaction has changed nothing.
 """
 
 from ._blocking import Client, Feed, Snapshot, Transaction

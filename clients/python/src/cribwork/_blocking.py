@@ -1,4 +1,4 @@
-"""The blocking forms of the classes. They hold no logic, and the asynchronous forms have the details of each method."""
+"""The blocking forms of the classes. They hold no logic. Their docstrings are the source of the reference page."""
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -61,11 +61,11 @@ class _Reads:
     _inner: Reads
 
     def timestamp(self) -> int:
-        """Return the timestamp of the reads. If no read has chosen it yet, fetch one."""
+        """Return the timestamp at which all reads take place. If no read has chosen it yet, fetch one."""
         return finish(self._inner.timestamp())
 
     def now(self) -> float:
-        """Return that timestamp as a Unix time, in seconds. It is on the cluster's clock, as deadlines are."""
+        """Return the time of the reads, in Unix seconds. Like a deadline, it is on the cluster's clock."""
         return finish(self._inner.now())
 
     def get(self, key: Key) -> bytes | None:
@@ -73,15 +73,15 @@ class _Reads:
         return finish(self._inner.get(key))
 
     def get_int(self, key: Key) -> int:
-        """Return the integer of a key, or 0 if it is absent."""
+        """Return the integer of a key, or 0 if it is absent. Raise `NotInteger` if the key holds anything else."""
         return finish(self._inner.get_int(key))
 
     def get_many(self, keys: Iterable[Key]) -> list[bytes | None]:
-        """Return the values of keys, in one round trip if they are small."""
+        """Return the value of each key, in order, or None for an absent one. Small values take one round trip."""
         return finish(self._inner.get_many(keys))
 
     def get_state(self, key: Key) -> KeyState:
-        """Return the stored value of a key with its version and deadline. It ignores a transaction's own changes."""
+        """Return the stored value of a key with its version and deadline. This ignores a transaction's own changes."""
         return finish(self._inner.get_state(key))
 
     def scan(
@@ -93,23 +93,38 @@ class _Reads:
         reverse: bool = False,
         keys_only: bool = False,
     ) -> Iterator[Row]:
-        """Iterate over the rows with a prefix, or in a span, in key order. They are fetched a page at a time.
+        """Iterate over the rows with a prefix, or in a `Span`, in key order. The client fetches them a page at a time.
 
-        `after` is the `key` of a row, or what follows a prefix that is a tuple.
+        - `keys` selects all keys by default. The tuple `("orders",)` selects `("orders", 7)`, but not `("orders",)`
+          itself.
+        - `after` skips the rows up to and including that one, in the direction of the scan. Pass the `Row.key` or the
+          `Item.id` of the last row that you have seen.
+        - `limit` is the largest number of rows. Unlike a `break`, it also keeps the node from reading further.
+        - `reverse` starts at the last key.
+        - `keys_only` leaves the values empty.
+
+        After an exception, the iterator continues with the row that it has not delivered.
         """
         return _Rows(self._inner._scan(keys, after, limit, reverse, keys_only))
 
     def first(self, keys: Key | Span = b"", *, after: Element = None, reverse: bool = False) -> Item | None:
-        """Return the first row of this scan as an `Item`, or None if there is none."""
+        """Return the first row that `Snapshot.scan` finds with these arguments, or None if there is none."""
         return finish(self._inner.first(keys, after=after, reverse=reverse))
 
     def count(self, keys: Key | Span = b"", *, after: Element = None, limit: int | None = None) -> int:
-        """Return the number of rows of this scan. It fetches their keys, so use `limit` if there may be many."""
+        """Return the number of rows that `Snapshot.scan` finds with these arguments.
+
+        The client fetches all their keys, so pass a `limit` if there may be many.
+        """
         return finish(self._inner.count(keys, after=after, limit=limit))
 
 
 class Snapshot(_Reads):
-    """Reads at one timestamp, and takes no locks. Threads may share it. See `AsyncSnapshot`."""
+    """The data at one timestamp. `Client.snapshot` returns one.
+
+    A snapshot takes no locks and needs no closing, and threads may share it. Once garbage collection has passed its
+    timestamp, its reads raise `TooOld`.
+    """
 
     _inner: AsyncSnapshot
 
@@ -118,7 +133,19 @@ class Snapshot(_Reads):
 
 
 class Transaction(_Reads, Changes):
-    """Reads one snapshot and its own changes, which it keeps until the commit. See `AsyncTransaction`."""
+    """One run of a transaction's function. `Client.run` passes it to the function.
+
+    Its reads see one snapshot, and the changes that the function has made so far. A scan sees the changes that were
+    made before its first row. The commit checks that nothing that was read has changed. For a scan, it checks the part
+    that the loop has seen, including the gaps between the rows.
+
+    The client keeps changes and conditions in memory until the commit. Their methods return the transaction, so you can
+    chain them. Only `append` returns something else.
+
+    A condition, such as `expect_at_least`, tests the newest state at the commit, without the transaction's own changes.
+    It is not a read, so it causes no conflict. If it does not hold, `Client.run` raises `ConditionFailed` and does not
+    call the function again.
+    """
 
     _inner: AsyncTransaction
 
@@ -127,23 +154,44 @@ class Transaction(_Reads, Changes):
 
     @property
     def commit_ts(self) -> int | None:
-        """Set once this run has committed changes."""
+        """The commit timestamp, or None unless this run has committed changes.
+
+        To read it, return the transaction from the function.
+        """
         return self._inner.commit_ts
 
     def append(self, log: Log, value: Value, *, ttl: Ttl | None = None) -> LogEntry:
-        """Add an entry to a log. The entries get the numbers 1, 2, 3 in commit order, without gaps or conflicts."""
+        """Add an entry to a `Log`. The entries get the numbers 1, 2, 3 in commit order, without gaps or conflicts.
+
+        The transaction does not see its own entries. Read a log by its tuple, as in `tx.scan(("orders",))`. Such a scan
+        omits the log's counter, but a scan of a shorter prefix includes it.
+        """
         return self._inner.append(log, value, ttl=ttl)
 
     def wait(self) -> NoReturn:
-        """Discard this run, and run the function again once something that it has read has changed or expired."""
+        """Discard this run, and run the function again once something that it has read has changed or expired.
+
+        The function may also run again without a change, so it must check what it waits for each time. If it has read
+        nothing, `Client.run` raises `InvalidRequest`.
+
+        This method does not return. It raises an exception, and a function that catches the exception still waits. A
+        timeout, `KeyboardInterrupt` and `Client.close` also end a wait.
+        """
         self._inner.wait()
 
     def snapshot(self) -> Snapshot:
-        """Return the transaction's snapshot, without its changes. Its reads cause no conflict and end no wait."""
+        """Return the snapshot that the transaction reads, without the transaction's own changes.
+
+        The commit does not check what you read through it, and a change of those keys does not end a wait.
+        """
         return Snapshot(self._inner.snapshot())
 
     def delete_span(self, keys: Key | Span) -> int:
-        """Delete up to 10,000 keys with a prefix, or in a span, and return their number. This reads them."""
+        """Delete the keys with a prefix, or in a `Span`, and return their number.
+
+        This reads the span, so a new key in it is a conflict. If the span has more than 10,000 keys, or 4 MiB of keys,
+        this deletes none and raises `InvalidRequest`. `Client.delete_span` has no such limit.
+        """
         return finish(self._inner.delete_span(keys))
 
     def _change(self, change: pb.Change) -> None:
@@ -154,7 +202,12 @@ class Transaction(_Reads, Changes):
 
 
 class Feed:
-    """Delivers each committed change once, in commit order. See `AsyncFeed`."""
+    """The changes of some keys, for one consumer. `Client.follow` opens a feed, and a `with` block closes it.
+
+    A loop over the feed gets each committed `Change` once, with a `Checkpoint` from time to time. The changes are
+    ordered by commit timestamp, start timestamp and key. If its node fails or stays silent, the feed continues at
+    another.
+    """
 
     def __init__(self, inner: AsyncFeed) -> None:
         self._inner = inner
@@ -165,12 +218,19 @@ class Feed:
         return self._inner.position
 
     def next(self) -> Change | Checkpoint:
-        """Wait for the next event. No exception loses one, so after `DeadlineExceeded` this may be called again."""
+        """Wait for the next event.
+
+        No exception loses an event, so you may call this again after `DeadlineExceeded`. After `TooOld` or
+        `HistoryDestroyed`, the consumer must start again from a snapshot.
+        """
         finish(self._inner._fill())
         return self._inner._take()
 
     def commit(self) -> None:
-        """Store `position` in the feed's cursor. Raise `Fenced` if another consumer has opened that since."""
+        """Store `Feed.position` in the feed's cursor. Raise `Fenced` if another consumer has opened the cursor since.
+
+        Commit at checkpoints even while nothing changes, or the cursor falls behind.
+        """
         finish(self._inner.commit())
 
     def close(self) -> None:
@@ -192,11 +252,9 @@ class _Core(AsyncClient):
 
 
 class Client:
-    """A client of one cluster. Threads, greenlets and forked processes may use it. It connects at the first call.
+    """A client of one cluster. It connects at the first call, and a `with` block closes it.
 
-    `endpoints` has the HOST:PORT of some nodes, or of a TCP load balancer in front of them: a list, or text with
-    commas. `timeout` limits each call with its retries, in seconds, unless the call has its own. `no_proxy` ignores
-    the web proxy that the environment names.
+    Share one client within a process. Threads, greenlets and forked processes may all use it.
     """
 
     def __init__(
@@ -208,6 +266,15 @@ class Client:
         timeout: float = DEFAULT_TIMEOUT,
         no_proxy: bool = False,
     ) -> None:
+        """The constructor takes these options:
+
+        - `endpoints` has the HOST:PORT of some nodes, or of a TCP load balancer in front of them. Pass a list, or text
+          with commas.
+        - `keyspace` names the keyspace in which all calls work.
+        - `tls` has the certificates. Without it, the client connects in plaintext.
+        - `timeout` limits each call with its retries, in seconds. A call's own `timeout` replaces it.
+        - `no_proxy` ignores the web proxy that the environment names.
+        """
         self._inner = _Core(endpoints, keyspace=keyspace, tls=tls, timeout=timeout, no_proxy=no_proxy)
 
     @overload
@@ -229,7 +296,17 @@ class Client:
     ) -> T:
         """Call `function(transaction, *arguments, **keywords)`, commit its changes, and return its result.
 
-        After a conflict or a wait it is called again, so it must have no other effects. See `AsyncClient.run`.
+        If something that the function has read changes before the commit, `run` calls it again. So the function must
+        have no other effects. That includes taking items from an iterator that it did not make itself, for which `run`
+        raises `InvalidRequest` instead of calling it again. If the function raises an exception, `run` discards the
+        changes and passes the exception on.
+
+        If the response to the commit is lost, `run` sends the commit again, and the cluster applies it at most once. If
+        no node reports the outcome in time, `run` raises `OutcomeUnknown`.
+
+        `run` does not pass `timeout` to the function. That time limits all runs and waits together. Without it, the
+        client's timeout limits the runs, and starts again after each `Transaction.wait`. The wait itself then lasts for
+        as long as some node responds.
         """
 
         async def call(transaction: AsyncTransaction) -> T:
@@ -254,15 +331,28 @@ class Client:
         finish(self._inner.delete(key, timeout=timeout))
 
     def delete_span(self, keys: Key | Span, *, timeout: float | None = None) -> int:
-        """Delete the keys with a prefix, or in a span, in atomic batches of 10,000. See `AsyncClient.delete_span`."""
+        """Delete the keys with a prefix, or in a `Span`, and return their number.
+
+        Within the limits of `Transaction.delete_span`, this is one transaction. A larger span takes several, in key
+        order, and each gets the whole timeout. **If one of them fails, the earlier ones stay committed.** Call this
+        again to delete the rest.
+        """
         return finish(self._inner.delete_span(keys, timeout=timeout))
 
     def snapshot(self, timestamp: int | None = None, *, timeout: float | None = None) -> Snapshot:
-        """Return the snapshot at the timestamp of a commit or a checkpoint, or else at the time of its first read."""
+        """Return a snapshot of the data at the time of its first read, or at `timestamp`.
+
+        Take that timestamp from a commit, a checkpoint or another snapshot. The timeout applies to each read, and to
+        each page of a scan.
+        """
         return Snapshot(self._inner.snapshot(timestamp, timeout=timeout))
 
     def apply(self, one_shot: OneShot, *, timeout: float | None = None) -> Applied:
-        """Run a one-shot transaction, or raise `ConditionFailed`. See `AsyncClient.apply`."""
+        """Run a one-shot transaction. Raise `ConditionFailed` if one of its conditions does not hold.
+
+        If the response is lost, the client repeats a call that has a receipt or no changes. For any other call, it
+        raises `OutcomeUnknown` at once.
+        """
         return finish(self._inner.apply(one_shot, timeout=timeout))
 
     def follow(
@@ -274,7 +364,26 @@ class Client:
         reset: bool = False,
         max_lag: float | None = None,
     ) -> Feed:
-        """Open a change feed of some prefixes or spans, or of all keys. See `AsyncClient.follow`."""
+        """Open a change feed of some prefixes or spans, or by default of all keys. To follow one key, pass `Span.only`.
+
+        - `after` is the position or the timestamp after which the feed starts. By default it starts now, and the
+          snapshot at `feed.position.timestamp` has all earlier changes.
+        - `timeout` limits the wait for each event. It may be `math.inf`.
+        - `cursor` names a position that the cluster stores, and that `Feed.commit` moves. If the cursor exists, the
+          feed starts there, and needs the same keys as before.
+        - `reset` creates the cursor again, even if it exists.
+        - `max_lag` is in seconds. The cluster keeps the history after the cursor while the cursor is at most that far
+          behind. The default is a day.
+
+        After a restart, this consumer continues at its last commit:
+
+            with db.follow(("user",), cursor="indexer") as feed:
+                for event in feed:
+                    if isinstance(event, cribwork.Change):
+                        print(event.key, event.value)
+                    else:
+                        feed.commit()
+        """
         opening = self._inner.follow(*keys, after=after, timeout=timeout, cursor=cursor, reset=reset, max_lag=max_lag)
         return Feed(finish(opening))
 

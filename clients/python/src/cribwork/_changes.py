@@ -12,11 +12,18 @@ from .errors import InvalidRequest, NotInteger, Overflow
 from .keys import Element, Key, pack, to_bytes
 
 Value: TypeAlias = bytes | str | int
-"""Text is stored as UTF-8, and an integer as decimal text."""
+"""What you can store. The client stores text as UTF-8, and an integer as decimal text. Reads return bytes."""
 Ttl: TypeAlias = float | timedelta
-"""A time to live. A number stands for seconds."""
+"""A time to live, which counts from the commit. A number stands for seconds.
+
+It must be from 1 ms to ten years, or the method that takes it raises `InvalidRequest`.
+"""
 Log: TypeAlias = str | tuple[Element, ...]
-"""Entry n of the log "orders" has the key `("orders", n)`, and that of `("orders", 7)` the key `("orders", 7, n)`."""
+"""The name of a log.
+
+Entry n of the log `"orders"` has the key `("orders", n)`. Entry n of the log `("orders", "eu")` has the key
+`("orders", "eu", n)`.
+"""
 
 TTL_SECONDS_MIN = 0.001
 TTL_SECONDS_MAX = 3653 * 24 * 60 * 60
@@ -39,7 +46,7 @@ class Changes(ABC):
     def _expect(self, condition: pb.Condition) -> None: ...
 
     def put(self, key: Key, value: Value, *, ttl: Ttl | None = None) -> Self:
-        """Set the value of a key. It expires `ttl` after the commit, or else never."""
+        """Set the value of a key. With a `ttl`, it expires. Without one, the key loses any deadline that it had."""
         self._change(_change_of(to_bytes(key), ttl, put=value_bytes(value)))
         return self
 
@@ -49,25 +56,26 @@ class Changes(ABC):
         return self
 
     def add(self, key: Key, amount: int, *, ttl: Ttl | None = None) -> Self:
-        """Add to the integer that a key has at the commit, or to 0. It causes no conflict unless the key is read.
+        """Add to the integer that a key has at the commit. An absent key counts as 0.
 
-        The key keeps its deadline, so `ttl` applies only if it is absent.
+        This causes no conflict unless the transaction also reads the key. A key that exists keeps its deadline, so
+        `ttl` applies only to an absent key.
         """
         self._change(_change_of(to_bytes(key), ttl, add=operand(amount)))
         return self
 
     def min(self, key: Key, number: int, *, ttl: Ttl | None = None) -> Self:
-        """Like `add`, but keep the smaller integer. An absent key gets `number`."""
+        """Like `add`, but keep the smaller of the key's integer and `number`. An absent key gets `number`."""
         self._change(_change_of(to_bytes(key), ttl, min=operand(number)))
         return self
 
     def max(self, key: Key, number: int, *, ttl: Ttl | None = None) -> Self:
-        """Like `add`, but keep the larger integer. An absent key gets `number`."""
+        """Like `add`, but keep the larger of the key's integer and `number`. An absent key gets `number`."""
         self._change(_change_of(to_bytes(key), ttl, max=operand(number)))
         return self
 
     def expect(self, key: Key, value: Value | None) -> Self:
-        """Require that a key has this value, or is absent if that is None."""
+        """Require that a key has this value. With None, require that the key is absent."""
         if value is None:
             self._expect(pb.Condition(key=to_bytes(key), absent=True))
         else:
@@ -75,17 +83,17 @@ class Changes(ABC):
         return self
 
     def expect_version(self, key: Key, version: int) -> Self:
-        """Require the version that a `KeyState` has reported."""
+        """Require that a key still has this `KeyState.version`."""
         self._expect(pb.Condition(key=to_bytes(key), version=version))
         return self
 
     def expect_at_least(self, key: Key, bound: int) -> Self:
-        """Require an integer of at least `bound`. An absent key counts as 0."""
+        """Require that a key holds an integer of at least `bound`. An absent key counts as 0."""
         self._expect(pb.Condition(key=to_bytes(key), at_least=operand(bound)))
         return self
 
     def expect_at_most(self, key: Key, bound: int) -> Self:
-        """Require an integer of at most `bound`. An absent key counts as 0."""
+        """Require that a key holds an integer of at most `bound`. An absent key counts as 0."""
         self._expect(pb.Condition(key=to_bytes(key), at_most=operand(bound)))
         return self
 

@@ -32,13 +32,12 @@ DEFAULT_TIMEOUT = 30.0
 
 
 class AsyncClient:
-    """A client of one cluster, for asyncio or Trio. Any event loop may use it. It connects at the first call.
+    """A `Client` for asyncio, anyio or Trio. Any event loop may use it, and an `async with` block closes it.
 
-    `endpoints` has the HOST:PORT of some nodes, or of a TCP load balancer in front of them: a list, or text with
-    commas. `timeout` limits each call with its retries, in seconds, unless the call has its own. `no_proxy` ignores
-    the web proxy that the environment names.
+    A transaction's function that reads must be declared with `async def`, and await each read. One that only makes
+    changes may be an ordinary function.
 
-    If a task is cancelled in `run` or `apply`, its changes may still be made.
+    If you cancel a task during a call that writes, its changes may still be made.
     """
 
     _runtime: ClassVar[Runtime] = Asynchronous()
@@ -52,6 +51,7 @@ class AsyncClient:
         timeout: float = DEFAULT_TIMEOUT,
         no_proxy: bool = False,
     ) -> None:
+        """The constructor takes the options of `Client`."""
         self._caller = Caller(self._runtime, Endpoints(endpoints, Settings(tls, no_proxy)), keyspace or "", timeout)
         self._knows_keyspace = not keyspace
 
@@ -93,15 +93,7 @@ class AsyncClient:
     ) -> Any:
         """Call `function(transaction, *arguments, **keywords)`, commit its changes, and return its result.
 
-        If something that it has read has changed, it is called again, so it must have no other effects. If it raises an
-        exception, nothing is changed. A commit whose response is lost is repeated, and takes effect at most once. If no
-        node reports its outcome in time, this raises `OutcomeUnknown`.
-
-        A function that reads must be asynchronous. If it must run again after it has taken items from an iterator that
-        it did not make itself, this raises `InvalidRequest`.
-
-        `timeout` is not passed on. It covers all runs and waits. Without it, a wait has no limit while some node
-        responds, and the client's timeout starts again after each.
+        After a conflict or a wait it is called again, so it must have no other effects. See `Client.run`.
         """
 
         async def call(transaction: WatchedTransaction) -> Any:
@@ -122,11 +114,7 @@ class AsyncClient:
         await self.run(lambda tx: tx.delete(key), timeout=timeout)
 
     async def delete_span(self, keys: Key | Span, *, timeout: float | None = None) -> int:
-        """Delete the keys with a prefix, or in a span, and return their number.
-
-        That is atomic up to 10,000 keys, or 4 MiB of keys. A larger span takes several transactions, in key order and
-        each with the timeout. If one fails, those before it stay committed.
-        """
+        """Delete the keys with a prefix, or in a span, in one or more transactions. See `Client.delete_span`."""
 
         async def delete_batch(transaction: AsyncTransaction, after: bytes | None) -> tuple[list[bytes], bool]:
             found, has_more = await transaction._batch(keys, after)
@@ -149,20 +137,14 @@ class AsyncClient:
             after = found[-1]
 
     def snapshot(self, timestamp: int | None = None, *, timeout: float | None = None) -> AsyncSnapshot:
-        """Return the snapshot at the timestamp of a commit or a checkpoint, or else at the time of its first read.
-
-        The timeout applies to each read, and to each page of a scan.
-        """
+        """Return a snapshot of the data at the time of its first read, or at `timestamp`. See `Client.snapshot`."""
         if timestamp is not None and timestamp <= 0:
             raise ValueError(f"{timestamp} is not a timestamp")
         seconds = self._caller.timeout(timeout)
         return AsyncSnapshot(Reader(self._caller, lambda: Deadline(seconds), timestamp or 0))
 
     async def apply(self, one_shot: OneShot, *, timeout: float | None = None) -> Applied:
-        """Run a one-shot transaction, or raise `ConditionFailed`.
-
-        Without a receipt, a lost response raises `OutcomeUnknown` at once.
-        """
+        """Run a one-shot transaction, or raise `ConditionFailed`. See `Client.apply`."""
         deadline = Deadline(self._caller.timeout(timeout))
         request = request_of(one_shot, self._caller.keyspace)
         if not self._knows_keyspace:
@@ -179,15 +161,7 @@ class AsyncClient:
         reset: bool = False,
         max_lag: float | None = None,
     ) -> AsyncFeed:
-        """Open a change feed of some prefixes or spans, or of all keys.
-
-        It starts after a position or a timestamp. By default it starts now, and continues the snapshot at
-        `feed.position.timestamp`. The timeout limits the wait for each event, and may be `math.inf`.
-
-        `cursor` names a position that the cluster stores, and that `feed.commit` moves. If it exists, the feed starts
-        there, and needs the same keys as before, unless `reset` is set. The cluster keeps the history after a cursor
-        while that is at most `max_lag` seconds behind, by default a day.
-        """
+        """Open a change feed of some prefixes or spans, or of all keys. See `Client.follow`."""
         if cursor is None and (reset or max_lag is not None):
             raise ValueError("reset and max_lag need a cursor")
         seconds = self._caller.timeout(timeout)

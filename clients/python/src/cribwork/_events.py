@@ -9,18 +9,18 @@ _POSITION = re.compile(r"(\d{1,20})(?:@(\d{1,20})(?:\.(\d{1,20}))?(?:/(\d{1,20})
 
 @dataclass(frozen=True)
 class Position:
-    """A point in the order of a feed. Store its text to resume there.
-
-    It is after all changes that committed at or below `timestamp`. If `start_ts` is not 0, it is after the change that
-    has these timestamps and `key`. `cluster` lets other clusters refuse the position, and is 0 if it is not known.
-    `history` does the same for clones of that cluster, which run on copies of its disks.
-    """
+    """A point in the order of a feed. To resume there, store `str(position)`, and read it with `Position.parse`."""
 
     timestamp: int
+    """The position is after all changes that committed at or below this timestamp, unless `start_ts` is set."""
     cluster: int = 0
+    """The id of the cluster, which lets other clusters refuse the position. It is 0 if it is not known."""
     start_ts: int = 0
+    """If this is not 0, the position is just after one change, which has these two timestamps and `key`."""
     key: bytes = b""
+    """The key of that change."""
     history: int = 0
+    """The id of the cluster's history, which lets a clone refuse the position. A clone runs on copies of the disks."""
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -39,22 +39,25 @@ class Position:
 
 @dataclass(frozen=True)
 class Change:
-    """A committed put, or a deletion if `value` is None.
-
-    `start_ts` identifies the transaction, and `last` marks its last change among the feed's keys. `deadline` is the
-    Unix time at which the value expires, or None. A deletion follows soon after it.
-    """
+    """A committed put or deletion."""
 
     key: bytes
+    """The key."""
     value: bytes | None
+    """The new value, or None for a deletion."""
     start_ts: int
+    """The start timestamp of the transaction, which identifies it."""
     commit_ts: int
+    """The commit timestamp of the transaction."""
     last: bool
+    """Whether this is the transaction's last change among the feed's keys."""
     deadline: float | None = None
+    """The Unix time at which the value expires, or None. The feed delivers a deletion soon after that time."""
 
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """All changes that committed at or below `timestamp` have been delivered."""
+    """An event that says how far the feed is complete."""
 
     timestamp: int
+    """The feed has delivered all changes that committed at or below this timestamp."""

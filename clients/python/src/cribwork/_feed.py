@@ -60,7 +60,7 @@ class _Response(Page[_Event]):
 
 
 class AsyncFeed:
-    """Delivers each committed change once, ordered by commit timestamp, start timestamp and key. For one consumer."""
+    """The `Feed` of an `AsyncClient`. Loop over it with `async for`. An `async with` block closes it."""
 
     def __init__(
         self, caller: Caller, prefix: bytes, keys: Sequence[Key | Span], after: Position | None, timeout: float
@@ -86,18 +86,12 @@ class AsyncFeed:
         return position
 
     async def next(self) -> Change | Checkpoint:
-        """Wait for the next event. No exception loses one, so after `DeadlineExceeded` this may be called again.
-
-        After `TooOld` or `HistoryDestroyed`, the consumer must start again from a snapshot.
-        """
+        """Wait for the next event. See `Feed.next`."""
         await self._fill()
         return self._take()
 
     async def commit(self) -> None:
-        """Store `position` in the feed's cursor. Raise `Fenced` if another consumer has opened that since.
-
-        Commit checkpoints even while nothing changes, or the cursor falls behind.
-        """
+        """Store `position` in the feed's cursor. See `Feed.commit`."""
         if self._cursor is None:
             raise InvalidRequest("the feed has no cursor", hint="pass cursor=NAME to follow")
         position = wire_position(self.position, self._prefix)

@@ -17,14 +17,19 @@ from .keys import Key, to_bytes
 
 
 class OneShot(Changes):
-    """A one-shot transaction. Its conditions test the state before its changes.
+    """The conditions and changes of a one-shot transaction, which `Client.apply` runs.
 
-    `receipt` is a new key in which the transaction records its outcome. With one, the client repeats a call whose
-    response is lost. Never use one receipt for two different transactions. It stays until you delete it, or for
-    `receipt_ttl`, which must outlast all repeats.
+    Each method returns this object, so you can chain the calls. All conditions test the state before the changes.
     """
 
     def __init__(self, *, receipt: Key | None = None, receipt_ttl: Ttl | None = None) -> None:
+        """The constructor takes these options:
+
+        - `receipt` is a new key in which the transaction records its outcome. A later call with the same receipt
+          changes nothing, and reports that outcome. **Never use one receipt for two different transactions.**
+        - `receipt_ttl` lets the receipt expire. It must outlast every repeat of the call. Without it, the receipt stays
+          until you delete it.
+        """
         self._request = pb.ApplyRequest(receipt=b"" if receipt is None else to_bytes(receipt))
         if receipt_ttl is not None:
             if receipt is None:
@@ -42,30 +47,32 @@ class OneShot(Changes):
         self._request.conditions.append(condition)
 
     def append(self, log: Log, value: Value, *, ttl: Ttl | None = None) -> Self:
-        """Add an entry to a log. `Applied.numbers` has its number."""
+        """Add an entry to a `Log`. Its number will be in `Applied.numbers`."""
         self._change(append_to(log, value, ttl))
         return self
 
     def get(self, key: Key) -> Self:
-        """Return the state of a key after the transaction, as `add`, `min` and `max` do."""
+        """Include a key in `Applied.keys`, with its state after the transaction."""
         self._request.gets.append(to_bytes(key))
         return self
 
 
 @dataclass(frozen=True)
 class Applied:
-    """`keys` has the state after the transaction of each key of a `get`, `add`, `min` or `max`.
-
-    `repeated` means that an earlier call with the same receipt has made the changes. The client then reads `keys` at
-    `commit_ts`. If it cannot, they are empty, and indexing raises an `Error` with the code CW-CLIENT-RESULT-LOST.
-
-    `numbers` has the number of each `append`. A repeat has them for the cluster's `gc_life_time`.
-    """
+    """The result of a one-shot transaction whose conditions held. `applied[key]` returns the `KeyState` of a key."""
 
     commit_ts: int
+    """The commit timestamp."""
     repeated: bool
+    """Whether an earlier call with the same receipt has made the changes.
+
+    The client then reads `keys` at `commit_ts`. If it cannot, `keys` is empty, and `applied[key]` raises an `Error`
+    with the code `CW-CLIENT-RESULT-LOST`.
+    """
     keys: Mapping[bytes, KeyState]
+    """The state after the transaction of each key of a `get`, `add`, `min` or `max`."""
     numbers: tuple[int, ...] = ()
+    """The number of each entry that was appended. A repeated call has them only within the cluster's `gc_life_time`."""
 
     def __getitem__(self, key: Key) -> KeyState:
         if self.repeated and not self.keys:

@@ -23,14 +23,16 @@ Entry: TypeAlias = tuple[bytes, bytes | None, int]
 
 class _Pair(NamedTuple):
     key: bytes
+    """The whole key. If it is a tuple, `unpack` returns its elements."""
     value: bytes
+    """The value, which is empty in a scan with `keys_only`."""
 
 
 class Row(_Pair):
-    """A pair of a key and its value."""
+    """A row of a scan. It unpacks as the pair `key, value`."""
 
     deadline: float | None = None
-    """The Unix time at which the stored value expires. A transaction's own `ttl` has none before the commit."""
+    """The Unix time at which the value expires, or None. It is also None for a `ttl` that is not yet committed."""
 
 
 def row_of(key: bytes, value: bytes, deadline_ms: int) -> Row:
@@ -41,14 +43,18 @@ def row_of(key: bytes, value: bytes, deadline_ms: int) -> Row:
 
 
 class Item(NamedTuple):
-    """The result of `first`. `id` is what `after` takes to continue behind it.
-
-    If the prefix is a tuple, that is the key's next element, such as the number of a log's entry. It is a tuple if
-    several elements follow, or one that is bytes, None or a tuple. With any other prefix, it is the whole key.
-    """
+    """The result of `Snapshot.first`. It unpacks as the pair `id, value`."""
 
     id: Any
+    """What identifies the row. Pass it as `after` to continue with the next row.
+
+    If the prefix is a tuple, the id is the rest of the key. With the prefix `("orders",)`, the key `("orders", 7)` has
+    the id `7`, and `("orders", 7, "a")` has `(7, "a")`. A single element that is bytes, None or a tuple stays within a
+    tuple, as in `(b"a",)`, because `after` takes bytes for a whole key. With any other prefix, or with a `Span`, the id
+    is the whole key.
+    """
     value: bytes
+    """The value."""
 
 
 def item_of(keys: Key | Span, row: Row) -> Item:

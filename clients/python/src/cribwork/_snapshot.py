@@ -26,11 +26,11 @@ class Reads(ABC):
         return state_of((await self._reader.states([key]))[0])
 
     async def timestamp(self) -> int:
-        """Return the timestamp of the reads. If no read has chosen it yet, fetch one."""
+        """Return the timestamp at which all reads take place. If no read has chosen it yet, fetch one."""
         return await self._reader.timestamp()
 
     async def now(self) -> float:
-        """Return that timestamp as a Unix time, in seconds. It is on the cluster's clock, as deadlines are."""
+        """Return the time of the reads, in Unix seconds on the cluster's clock."""
         return (await self.timestamp() >> LOGICAL_BITS) / 1000
 
     async def get(self, key: Key) -> bytes | None:
@@ -42,7 +42,7 @@ class Reads(ABC):
         return integer(to_bytes(key), await self.get(key))
 
     async def get_many(self, keys: Iterable[Key]) -> list[bytes | None]:
-        """Return the values of keys, in one round trip if they are small."""
+        """Return the value of each key, in the same order, with None for an absent key."""
         if isinstance(keys, str | bytes):
             raise TypeError("expected a list of keys, not one key")
         return await self._values([to_bytes(key) for key in keys])
@@ -60,23 +60,16 @@ class Reads(ABC):
         reverse: bool = False,
         keys_only: bool = False,
     ) -> AsyncIterator[Row]:
-        """Iterate over the rows with a prefix, or in a span, in key order. They are fetched a page at a time.
-
-        The scan starts behind `after`, in its own direction. That is the `key` of a row. If the prefix is a tuple, it
-        may also be the element that follows the prefix, or a tuple of those that follow.
-
-        `limit` also keeps the node from reading further. `keys_only` leaves the values empty. After an exception, the
-        iterator continues with the row that it has not delivered.
-        """
+        """Iterate over the rows with a prefix, or in a span, in key order. See `Snapshot.scan`."""
         return self._scan(keys, after, limit, reverse, keys_only)
 
     async def first(self, keys: Key | Span = b"", *, after: Element = None, reverse: bool = False) -> Item | None:
-        """Return the first row of this scan as an `Item`, or None if there is none."""
+        """Return the first row that `scan` finds with these arguments, or None if there is none."""
         rows = self._scan(keys, after, 1, reverse, False)
         return item_of(keys, rows.take()) if await rows.fill() else None
 
     async def count(self, keys: Key | Span = b"", *, after: Element = None, limit: int | None = None) -> int:
-        """Return the number of rows of this scan. It fetches their keys, so use `limit` if there may be many."""
+        """Return the number of rows that `scan` finds with these arguments. See `Snapshot.count`."""
         rows, count = self._scan(keys, after, limit, False, True), 0
         while await rows.fill():
             rows.take()
@@ -90,7 +83,7 @@ class Reads(ABC):
 
 
 class AsyncSnapshot(Reads):
-    """Reads at one timestamp, and takes no locks. Once garbage collection has passed it, reads raise `TooOld`."""
+    """The `Snapshot` of an `AsyncClient`. Await its reads, and loop over a scan with `async for`."""
 
     def __init__(self, reader: Reader) -> None:
         self._reader = reader

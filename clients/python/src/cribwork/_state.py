@@ -11,30 +11,32 @@ from .errors import Error
 
 @dataclass(frozen=True)
 class KeyState:
-    """`version` is the commit timestamp of the value. An absent key has the value None and the version 0.
-
-    `deadline` is the Unix time at which the value expires, or None.
-    """
+    """A key with its stored value. `int(state)` returns its integer, or 0 if the key is absent."""
 
     key: bytes
+    """The key."""
     value: bytes | None
+    """The value, or None if the key is absent."""
     version: int
+    """The commit timestamp of the value, or 0 if the key is absent."""
     deadline: float | None = None
+    """The Unix time at which the value expires, or None if it does not expire."""
 
     def __int__(self) -> int:
         return integer(self.key, self.value)
 
 
 class ConditionFailed(Error):
-    """A condition does not hold. `index` is its place among the conditions, and `found` the state of its key.
-
-    `repeated` means that this is the outcome of an earlier call with the same receipt. `found` is then None.
-    """
+    """A condition does not hold, so the transaction has changed nothing."""
 
     index: int
+    """The place of the condition among the transaction's conditions, from 0."""
     key: bytes
+    """The key that the condition tests."""
     found: KeyState | None
+    """The state of that key, or None if `repeated` is true."""
     repeated: bool
+    """Whether this is the outcome of an earlier call with the same receipt."""
 
 
 def state_of(state: pb.KeyState) -> KeyState:

@@ -8,17 +8,20 @@ from typing import Self
 
 @dataclass(frozen=True)
 class Tls:
-    """Paths of PEM files. Each new connection reads them again, so they can be renewed. A relative path refers
-    to the directory in which the program was when it made this object.
+    """The PEM files with which a client connects.
 
-    The common name of `cert` is the user. Without `cert` and `key`, the user is `anonymous`. `server_name` is the name
-    that the nodes' certificates must have, if that is not the endpoint's host.
+    The client reads them again for each new connection, so a renewal needs no restart. A relative path refers to the
+    directory in which the program was when it made this object.
     """
 
     ca: str | PathLike[str]
+    """The certificates of the authorities that verify the nodes."""
     cert: str | PathLike[str] | None = None
+    """The user's certificate, whose common name is the user. Without `cert` and `key`, the user is `anonymous`."""
     key: str | PathLike[str] | None = None
+    """The private key of `cert`."""
     server_name: str | None = None
+    """The name that the nodes' certificates must have, if that is not the endpoint's host."""
 
     def __post_init__(self) -> None:
         if (self.cert is None) != (self.key is None):
@@ -30,7 +33,10 @@ class Tls:
 
     @classmethod
     def from_directory(cls, directory: str | PathLike[str], user: str, *, server_name: str | None = None) -> Self:
-        """Use ca.crt, user.USER.crt and user.USER.key, as the command's --certs-dir and --user do."""
+        """Use `ca.crt`, `user.USER.crt` and `user.USER.key` in a directory, as `cribwork --certs-dir --user` does.
+
+        The user `anonymous` needs only `ca.crt`.
+        """
         cert, key = (None if user == "anonymous" else Path(directory, f"user.{user}.{it}") for it in ("crt", "key"))
         return cls(Path(directory, "ca.crt"), cert, key, server_name)
 

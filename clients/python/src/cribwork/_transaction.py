@@ -36,14 +36,14 @@ class Turn:
 
 
 class LogEntry:
-    """An entry that a transaction appends. Return it from the function to learn its number."""
+    """An entry that `Transaction.append` has added. Return it from the function to learn its number."""
 
     def __init__(self) -> None:
         self._number: int | None = None
 
     @property
     def number(self) -> int:
-        """The entry's place in its log, from 1. Raises `InvalidRequest` unless this run has committed."""
+        """The entry's place in its log, from 1. Reading it raises `InvalidRequest` unless this run has committed."""
         if self._number is None:
             raise InvalidRequest(
                 "an entry gets its number at the commit",
@@ -56,11 +56,7 @@ class LogEntry:
 
 
 class AsyncTransaction(Reads, Changes):
-    """One run of a transaction's function. It reads one snapshot and its own changes, which it keeps until the commit.
-
-    A scan sees the changes that were made before its first row. The commit depends on the part of the span that the
-    loop has seen, including the gaps between its rows.
-    """
+    """The `Transaction` of an `AsyncClient`. Await its reads and `delete_span`, but not its other changes."""
 
     def __init__(self, caller: Caller, deadline: Deadline) -> None:
         self._caller = caller
@@ -80,10 +76,7 @@ class AsyncTransaction(Reads, Changes):
         """Set once this run has committed changes."""
 
     def append(self, log: Log, value: Value, *, ttl: Ttl | None = None) -> LogEntry:
-        """Add an entry to a log. The entries get the numbers 1, 2, 3 in commit order, without gaps or conflicts.
-
-        The transaction does not see its own entries.
-        """
+        """Add an entry to a log. See `Transaction.append`."""
         self._check_open()
         entry = LogEntry()
         self._appends.append((append_to(log, value, ttl), entry))
@@ -96,15 +89,12 @@ class AsyncTransaction(Reads, Changes):
         raise Waiting
 
     def snapshot(self) -> AsyncSnapshot:
-        """Return the transaction's snapshot, without its changes. Its reads cause no conflict and end no wait."""
+        """Return the snapshot that the transaction reads. See `Transaction.snapshot`."""
         self._check_open()
         return AsyncSnapshot(self._reader)
 
     async def delete_span(self, keys: Key | Span) -> int:
-        """Delete the keys with a prefix, or in a span, and return their number. This reads them.
-
-        Beyond 10,000 keys, or 4 MiB of keys, it deletes none and raises `InvalidRequest`.
-        """
+        """Delete the keys with a prefix, or in a span, and return their number. See `Transaction.delete_span`."""
         found, has_more = await self._batch(keys, None)
         if has_more:
             raise InvalidRequest(

@@ -1,23 +1,26 @@
-"""The exceptions of this package. After any of them except `OutcomeUnknown`, the call has changed nothing."""
+"""The exceptions of this package. After any of them except `OutcomeUnknown`, the transaction has changed nothing."""
 
 
 class Error(Exception):
-    """A call has failed. `code` is stable, such as CW-AUTH-DENIED, and `hint` says what to do. Either may be empty."""
+    """The base class of this package's errors."""
 
     code = ""
+    """A stable code, such as `CW-AUTH-DENIED`. It may be empty."""
 
     def __init__(self, message: str, *, code: str = "", hint: str = "") -> None:
         super().__init__(message)
         self.message = message
+        """What has gone wrong."""
         self.code = code or self.code
         self.hint = hint
+        """What to do about it. It may be empty."""
 
     def __str__(self) -> str:
         return self.message + (f" ({self.code})" if self.code else "") + (f"; hint: {self.hint}" if self.hint else "")
 
 
 class OutcomeUnknown(Error):
-    """The changes may have been made, or may still be made."""
+    """The client could not learn the outcome of a write. **The changes may have been made, or may still be made.**"""
 
     code = "CW-CLIENT-UNKNOWN"
 
@@ -45,13 +48,13 @@ class NotInteger(Error):
 
 
 class Overflow(Error):
-    """A sum needs more than 64 bits."""
+    """A number or a sum needs more than 64 bits."""
 
     code = "CW-ONESHOT-OVERFLOW"
 
 
 class LogDamaged(Error):
-    """The counter of a log is no integer from 0 up, or the key of its next entry is taken."""
+    """An append has failed. A program has overwritten the log's counter, or written the key of its next entry."""
 
 
 class TooManyWaiters(Error):

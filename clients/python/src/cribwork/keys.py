@@ -11,8 +11,9 @@ from uuid import UUID
 __all__ = ["Element", "Float32", "Key", "Span", "bounds", "pack", "to_bytes", "unpack"]
 
 Element: TypeAlias = "bool | int | float | bytes | str | UUID | tuple[Element, ...] | None"
+"""What a tuple key can contain."""
 Key: TypeAlias = bytes | str | tuple[Element, ...]
-"""Text stands for its UTF-8 bytes, and a tuple for `pack` of it."""
+"""A key. Text stands for its UTF-8 bytes, and a tuple for the bytes that `pack` returns."""
 
 _NULL, _BYTES, _STRING, _NESTED = 0x00, 0x01, 0x02, 0x05
 _LONG_NEGATIVE, _ZERO, _LONG_POSITIVE = 0x0B, 0x14, 0x1D
@@ -24,9 +25,10 @@ _DEPTH_MAX = 100
 
 
 class Float32(float):
-    """A 32-bit float in a tuple, like Go's float32 and Rust's f32. A plain float has 64 bits, and makes another key."""
+    """A 32-bit float in a tuple, like Go's `float32` and Rust's `f32`. A plain float makes a different key."""
 
     def __new__(cls, number: float) -> Self:
+        """The constructor rounds the number to 32 bits. `unpack` returns such an element as a `Float32`."""
         return super().__new__(cls, struct.unpack(">f", struct.pack(">f", number))[0])
 
     def __repr__(self) -> str:
@@ -38,26 +40,28 @@ class Float32(float):
 
 @dataclass(frozen=True)
 class Span:
-    """The keys from `start` up to, not including, `end`. An empty `end` means no bound."""
+    """An interval of keys."""
 
     start: Key = b""
+    """The first key."""
     end: Key = b""
+    """The span ends just before this key. If it is empty, the span has no end."""
 
     @classmethod
     def only(cls, key: Key) -> Self:
-        """Return the span of one key. A tuple itself, as a prefix, stands only for longer tuples."""
+        """Return the span of one key. You need it because a tuple, as a prefix, selects only longer tuples."""
         return cls(key, to_bytes(key) + b"\x00")
 
 
 def pack(elements: tuple[Element, ...]) -> bytes:
-    """Return the key of a tuple."""
+    """Return the bytes of a tuple key, in FoundationDB's tuple encoding. They are the same in Python, Go and Rust."""
     if not isinstance(elements, tuple):
         raise TypeError(f"expected a tuple, not {type(elements).__name__}")
     return b"".join(b"\x00" if element is None else _pack(element) for element in elements)
 
 
 def unpack(key: bytes) -> tuple[Element, ...]:
-    """Return the tuple of a key. Raise ValueError if it is malformed, or has a versionstamp."""
+    """Return the tuple of a key. Raise `ValueError` if it is malformed, or has one of FoundationDB's versionstamps."""
     reader, elements = _Reader(key), []
     while not reader.at_end():
         elements.append(reader.element())

@@ -10,14 +10,14 @@ from .testing import Node
 
 @pytest.fixture(scope="session")
 def cribwork_node() -> Iterator[Node]:
-    """One node for all tests. Its address is `cribwork_node.endpoint`."""
+    """A fixture with one `Node` for all tests. Its address is `cribwork_node.endpoint`."""
     with Node() as node:
         yield node
 
 
 @pytest.fixture
 def cribwork_db(cribwork_node: Node) -> Iterator[Client]:
-    """A client of `cribwork_node`, from which the keys of earlier tests have been deleted."""
+    """A fixture with a `Client` of that node. It first deletes the keys of earlier tests."""
     with Client(cribwork_node.endpoint) as client:
         client.delete_span(b"")
         yield client

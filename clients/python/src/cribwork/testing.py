@@ -23,16 +23,18 @@ _ANY_PORT = "127.0.0.1:0"
 
 
 class Node:
-    """A cluster of one node, on free ports of loopback and with a temporary directory. It is ready on return.
-
-    `binary` is the program `cribwork`. By default the variable CRIBWORK names it, or else it is on the PATH. `flags`
-    are further flags of `cribwork dev`.
-    """
+    """A cluster of one node, on free ports of loopback and with a temporary directory. A `with` block closes it."""
 
     endpoint: str
     """The HOST:PORT to give to a client."""
 
     def __init__(self, binary: str | os.PathLike[str] | None = None, flags: Sequence[str] = ()) -> None:
+        """The constructor starts the node, and waits until it is ready.
+
+        - `binary` is the program `cribwork`. By default the variable `CRIBWORK` has its path, or else it is on the
+          `PATH`.
+        - `flags` are further flags for `cribwork dev`.
+        """
         name = os.fspath(binary or os.environ.get("CRIBWORK") or "cribwork")
         if not (program := shutil.which(name)):
             raise Error(f"there is no program {name!r}", hint="put cribwork on the PATH, or its path in CRIBWORK")
