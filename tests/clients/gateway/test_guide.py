@@ -7,15 +7,10 @@ from textwrap import indent
 
 from gateway.proxy import LOSE_RESPONSE, Proxy
 from harness.cluster import Cluster
-from harness.markdown import REPOSITORY, example
+from harness.markdown import REPOSITORY, example, promised
 from harness.process import run
 
 PAGE = "docs/clients.md"
-
-
-def promised(program: str) -> list[str]:
-    """Return the output that the comments after the program's print calls show."""
-    return re.findall(r"(?:print|Println)\(.*\) +(?:#|//) (.*)", program)
 
 
 def python_program(cluster: Cluster) -> str:

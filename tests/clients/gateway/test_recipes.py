@@ -12,7 +12,7 @@ import pytest
 from cribwork import Client, Closed, OutcomeUnknown, Transaction
 
 from harness.cluster import STEADY, running_cluster
-from harness.markdown import REPOSITORY
+from harness.markdown import REPOSITORY, promised
 from harness.wait import wait_for
 
 WORKERS = 16
@@ -27,7 +27,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     blocks = re.findall(r"^```python\n(.*?)^```$", (REPOSITORY / "docs/recipes.md").read_text(), re.S | re.M)
     program = "\n".join(blocks)
     with running_cluster(tmp_path_factory.mktemp("recipes"), ranges=4, flags=STEADY) as cluster:
-        variables: Page = {"endpoints": cluster.endpoints, "promised": re.findall(r"print\(.*\) +# (.*)", program)}
+        variables: Page = {"endpoints": cluster.endpoints, "promised": promised(program)}
         with redirect_stdout(StringIO()) as output:
             exec(program.replace("127.0.0.1:20160", cluster.endpoints), variables)
         with variables["db"]:

@@ -8,6 +8,11 @@ from harness.cluster import Cluster
 REPOSITORY = Path(__file__).resolve().parents[3]
 
 
+def promised(program: str) -> list[str]:
+    """Return the output that the comments after the program's print calls show."""
+    return re.findall(r"(?:print|Println)\(.*\) +(?:#|//) (.*)", program)
+
+
 def example(document: str, containing: str, cluster: Cluster) -> str:
     """Return the one code block that contains a text, with the documents' addresses replaced by the cluster's."""
     blocks = re.findall(r"^```\w*\n(.*?)^```$", (REPOSITORY / document).read_text(), re.DOTALL | re.MULTILINE)
