@@ -88,6 +88,8 @@ impl LogRetention {
     pub(crate) fn observe_absence(&self, is_absent: bool, now: Duration) -> bool {
         let mut absence = self.absence.lock();
         *absence = match (*absence, is_absent) {
+            // That member will need a snapshot.
+            (_, false) if self.has_passed_absent() => Absence::None,
             (Absence::Since(since), false) => {
                 Absence::EndedUntil(now + ((now - since) * CATCH_UP_FACTOR).min(CATCH_UP_MAX))
             }
