@@ -43,6 +43,19 @@ def test_a_lost_commit_is_sent_again_on_a_new_connection(proxied: Client, proxy:
     assert proxied.snapshot().get_int(p) == 1
 
 
+def test_a_span_that_is_partly_deleted_has_an_unknown_outcome(
+    db: Client, proxied: Client, proxy: Proxy, p: bytes
+) -> None:
+    db.run(lambda tx: [tx.put((p, number), "") for number in range(10_000)])
+    db.put((p, 10_000), "")
+    proxy.next["Commit"] += [DENIED, Call.forward, DENIED]
+    with pytest.raises(cribwork.Denied):
+        proxied.delete_span((p,))
+    with pytest.raises(cribwork.OutcomeUnknown, match="10000 keys were deleted"):
+        proxied.delete_span((p,))
+    assert proxied.delete_span((p,)) == 1
+
+
 def test_a_repeat_is_recognised_after_its_keys_have_changed(
     db: Client, proxied: Client, proxy: Proxy, p: bytes
 ) -> None:

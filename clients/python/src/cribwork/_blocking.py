@@ -334,8 +334,8 @@ class Client:
         """Delete the keys with a prefix, or in a `Span`, and return their number.
 
         Within the limits of `Transaction.delete_span`, this is one transaction. A larger span takes several, in key
-        order, and each gets the whole timeout. **If one of them fails, the earlier ones stay committed.** Call this
-        again to delete the rest.
+        order, and each gets the whole timeout. If a later one fails, this raises `OutcomeUnknown`, and the earlier
+        ones stay committed. Call it again to delete the rest.
         """
         return finish(self._inner.delete_span(keys, timeout=timeout))
 

@@ -20,7 +20,7 @@ from ._snapshot import AsyncSnapshot
 from ._timing import Deadline
 from ._tls import Tls
 from ._transaction import AsyncTransaction
-from .errors import Error
+from .errors import Error, OutcomeUnknown
 from .keys import Key, Span
 
 T = TypeVar("T")
@@ -128,9 +128,10 @@ class AsyncClient:
             try:
                 found, has_more = await self.run(delete_batch, after, timeout=timeout)
             except Error as error:
-                if count:
-                    error.add_note(f"Earlier batches have deleted {count} keys.")
-                raise
+                if not count:
+                    raise
+                partial = f"{count} keys were deleted, and then: {error.message}"
+                raise OutcomeUnknown(partial, hint="call delete_span again") from error
             count += len(found)
             if not has_more:
                 return count
