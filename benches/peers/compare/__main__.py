@@ -10,6 +10,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -79,7 +80,8 @@ def measure(case: Case, starts: dict[str, Start], runs: int, seconds: float) -> 
                 loads[system] = applications.control(loads[table.CRIBWORK], system)
             else:
                 (directory := Path(parent, system).resolve()).mkdir()
-                loads[system] = stack.enter_context(starts[system](case, directory))
+                own_case = replace(case, peers=()) if system == cases.UNENCRYPTED else case
+                loads[system] = stack.enter_context(starts[system](own_case, directory))
             if system in cases.CONTROLS or (case.work not in NO_WARM_UP and system != "dragonboat"):
                 warm_up(loads[system])
         samples: dict[str, list[Sample]] = {system: [] for system in loads}

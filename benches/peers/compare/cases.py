@@ -62,11 +62,15 @@ PEERS = {
 }
 # Another Cribwork binary, which can run any workload.
 BASELINE = "baseline"
+# The same binary without encryption at rest. Beside this peer, Cribwork's stores are encrypted.
+UNENCRYPTED = "unencrypted"
 # The peers whose connections can go through the relay.
 RELAYED = ("etcd", "etcd-debian", TIKV, CLIENT_GO, BASELINE)
 
 ETCDS = "peers=etcd+etcd-debian"
 API_LOADS = ("api-put", "api-swap", "api-get", "api-watch,workers=1", "api-watch,workers=1000")
+# The rows of the last take six times the size of its block cache.
+ENCRYPTED_LOADS = ("transfer", "put", "sustained,kib=16,mib=1024", "ycsb-e,keys=200000,memory=1024")
 # Each of these groups is one row of the performance goals.
 GOALS = {
     "bank-serializable": [f"transfer,workers={workers},peers=postgres" for workers in (16, 64)],
@@ -91,6 +95,7 @@ GROUPS = {
     "ycsb": [f"{work},keys=20000,peers=etcd" for work in YCSB],
     "sustained": ["sustained,peers=baseline"],
     "large-values": ["sustained,kib=16,mib=8192,memory=1024", "sustained,kib=1024,mib=4096,nodes=1,workers=16"],
+    "encryption": [f"{case},peers={UNENCRYPTED}" for case in ENCRYPTED_LOADS],
     "presplit": ["presplit,ranges=4096"],
     "api": [f"{case},peers=etcd" for case in (*API_LOADS, "api-failover")],
     "api-spread": [f"{case},spread=1,peers=etcd" for case in API_LOADS],
@@ -146,7 +151,8 @@ class Case:
         """The flags of each Cribwork node."""
         memory = ["--memory", f"{self.memory}MiB"] if self.memory else []
         threads = ["--workers", str(self.threads)] if self.threads else []
-        return memory + threads
+        key = ["--encryption-key-command", "printf %064d 1"] if UNENCRYPTED in self.peers else []
+        return memory + threads + key
 
     def __str__(self) -> str:
         written = f"{self.mib:,} MiB, {self.nodes} node{'s' * (self.nodes != 1)}"
@@ -193,7 +199,7 @@ def parse(text: str) -> Case:
     if case.peers and work == FILL:
         raise ValueError(f"{FILL} takes no peers: it compares with the namespace before it is filled")
     for peer in case.peers:
-        if peer not in (able := (*PEERS[work], BASELINE)):
+        if peer not in (able := (*PEERS[work], BASELINE, UNENCRYPTED)):
             raise ValueError(f"{peer!r} is not a peer for {work}: use {', '.join(able)}")
         if case.rtt and peer not in RELAYED:
             raise ValueError(f"{peer} cannot run with rtt: use {', '.join(RELAYED)}")
