@@ -169,6 +169,7 @@ fn cipher_of(master: &MasterKey) -> ChaCha20Poly1305 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{FileCipher, HEADER_BYTES, Start};
 
     fn master(digit: &str) -> MasterKey {
         MasterKey::parse(digit.repeat(64).as_bytes()).unwrap()
@@ -203,6 +204,26 @@ mod tests {
             assert_eq!(KeyRing::open(&flipped, &right).err(), expected, "byte {at}");
             assert_eq!(KeyRing::open(&sealed[..at], &right).unwrap_err(), RingError::Damaged);
         }
+    }
+
+    /// Python's `cryptography` has written these bytes, from the reference page alone.
+    #[test]
+    fn stored_files_keep_opening() {
+        const KEYS: &str = "63726962776f726b2d6b6579732d310a1963a759f314ba324444444444444444444444447964cab1\
+            ac90c4910592a09309c14061b333929cd50f49a152ef4df5cb2fdd02bc86445871a63bc358b5f033\
+            076bc1815b320f7b63d77bbce89cfb121a11758664b7a6392c6fb5e03407cd9c5399e6e28746bd5f\
+            c2aa03bc4f7cd301bd797d66b6ad1c4de2972f140a4e03c4edfdb7457284658da52585d71b94";
+        const FILE: &str = "63726962776f726b2d6165732d76310a222222222222222255555555555555555555555555555555\
+            555555555555555517cdeddc0227d1056d88805f7cd3ce6e4fcf9706d6290622c862e5d0e17b78e4\
+            ddf39ead152d9d4a3d4260";
+        let ring = KeyRing::open(&hex::decode(KEYS).unwrap(), &[master("1")]).unwrap();
+        let mut file = hex::decode(FILE).unwrap();
+        let Start::Encrypted(header) = Start::of(&file, file.len() as u64) else {
+            panic!("the file has no header");
+        };
+        let content = &mut file[HEADER_BYTES..];
+        FileCipher::open(ring.find(header.key).unwrap(), &header).unwrap().apply(0, content);
+        assert_eq!(content, b"more than one block of text");
     }
 
     #[test]

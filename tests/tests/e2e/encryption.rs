@@ -89,13 +89,12 @@ fn marked_files(settings: &str) -> Vec<[Vec<PathBuf>; 2]> {
         node.reconfigure(&format!("{settings}security.audit-log = '{}'", audit_log.display()));
     }
     cluster.wait_ready();
-    for setting in [["slow_request", "1ms"], ["replication_factor", "1"]] {
-        cluster.run(&[&["config", "set"], &setting[..], &["--yes"]].concat()).ok();
-    }
-    let start = cluster.json(&["timestamp"])["ts"].to_string();
+    cluster.run(&["config", "set", "slow_request", "1ms"]).ok();
+    cluster.run(&["config", "set", "replication_factor", "1"]).ok();
+    let start = cluster.json(&["timestamp"])["timestamp"].to_string();
     write_marks(&mut cluster);
     cluster.run(&["split", &format!("{KEY_MARK}/txn")]).ok();
-    let feed = cluster.spawn(&["feed", "follow", "--from", &start]);
+    let feed = cluster.spawn(&["feed", "follow", "--after", &start]);
     wait_until("the feed has the keys", LIMIT, || match feed.stdout().contains(KEY_MARK) {
         true => Ok(()),
         false => Err(feed.stderr()),
@@ -106,7 +105,7 @@ fn marked_files(settings: &str) -> Vec<[Vec<PathBuf>; 2]> {
     wait_for_replicas(&cluster, 3);
     drop(feed);
     for node in cluster.nodes() {
-        for page in ["events", "ranges", "transactions"] {
+        for page in ["events", "ranges", "txns", "heatmap", "keys"] {
             assert_eq!(http_get(&node.flags().http, &format!("/api/v1/{page}")).unwrap().0, 200);
         }
     }

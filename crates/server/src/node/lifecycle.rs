@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use cribwork_config::{Config, ExtraConfig, NodeSettings};
+use cribwork_config::{Config, ExtraConfig, NodeSettings, SecurityConfig};
 use cribwork_engine::{Engine, EngineError};
 use cribwork_etcdport::Port;
 use cribwork_kv::KvService;
@@ -32,7 +32,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 
 use super::bootstrap::Bootstrapper;
 use super::supervisor::Supervisor;
-use super::{join, open_store};
+use super::{join, master_keys, open_store};
 use crate::api::coordinator::Clients;
 use crate::api::grpc::{self, NodeServices};
 use crate::api::http::{self, NodeHandle};
@@ -115,15 +115,8 @@ impl Node {
         let NodeOptions { config, runtime, network, .. } = options;
         let config = NodeSettings::from_parts(config, extra);
         config.check()?;
-        let (limits, mut security, etcd) = (config.limits, config.security.clone(), &config.etcd);
-        if config.encryption.is_on() {
-            if options.engine.is_some() {
-                let why = "a node cannot encrypt an engine that its program has opened";
-                return Err(ServerError::Config(why.to_owned()));
-            }
-            // Logs are files too.
-            security.redact.get_or_insert(true);
-        }
+        master_keys::check_engine(&config, options.engine.is_some())?;
+        let (limits, security, etcd) = (config.limits, security_of(&config), &config.etcd);
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let admission =
             Admission::new(limits.commands().admission(limits.messages()), runtime.clone());
@@ -188,6 +181,15 @@ impl Node {
 
 /// The runtime that the caller has passed, and the token that a panic in one of the node's tasks cancels.
 type Supervision = (Arc<dyn Runtime>, CancellationToken);
+
+/// A node that encrypts its store redacts keys by default, because its logs are files too.
+fn security_of(config: &NodeSettings) -> SecurityConfig {
+    let mut security = config.security.clone();
+    if config.encryption.is_on() {
+        security.redact.get_or_insert(true);
+    }
+    security
+}
 
 fn new_registry(admission: &Arc<Admission>) -> Arc<Mutex<Registry>> {
     let mut registry = Registry::default();

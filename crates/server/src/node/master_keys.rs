@@ -5,7 +5,17 @@ use std::path::Path;
 use cribwork_config::{EncryptionConfig, NodeSettings};
 use cribwork_encryption::KeySource;
 use cribwork_engine::{EncryptionGoal, EngineError, StoreKeys, check_master_keys};
+use cribwork_rpc::ServerError;
 use cribwork_types::{Runtime, RuntimeExt};
+
+/// Refuses a key for a node that does not open its own store.
+pub(super) fn check_engine(config: &NodeSettings, has_engine: bool) -> Result<(), ServerError> {
+    if has_engine && config.encryption.is_on() {
+        let why = "a node cannot encrypt an engine that its program has opened";
+        return Err(ServerError::Config(why.to_owned()));
+    }
+    Ok(())
+}
 
 /// The keys of the node's store.
 ///
