@@ -28,17 +28,19 @@ const PERIOD: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(crate) struct Flip {
     path: PathBuf,
-    at: u64,
+    /// Counted from the end, because a file gains a header when its store encrypts it.
+    from_end: u64,
     bit: u8,
-    /// Identifies the file, so that a new file with the same name is not touched.
+    /// Identifies a log, so that a new one with the same name is not touched.
     inode: u64,
 }
 
 impl Flip {
     /// Flips bit `bit` of byte `at`.
     pub(crate) fn new(path: &Path, at: u64, bit: u8) -> anyhow::Result<Self> {
-        let inode = std::fs::metadata(path)?.ino();
-        let flip = Self { path: path.to_owned(), at, bit: bit % 8, inode };
+        let metadata = std::fs::metadata(path)?;
+        let from_end = metadata.len().checked_sub(at).context("the file is too short")?;
+        let flip = Self { path: path.to_owned(), from_end, bit: bit % 8, inode: metadata.ino() };
         flip.flip()?;
         Ok(flip)
     }
@@ -46,14 +48,19 @@ impl Flip {
     fn flip(&self) -> anyhow::Result<()> {
         let file: File = OpenOptions::new().read(true).write(true).open(&self.path)?;
         let mut byte = [0];
-        file.read_exact_at(&mut byte, self.at)?;
-        file.write_all_at(&[byte[0] ^ 1 << self.bit], self.at)?;
+        let at =
+            file.metadata()?.len().checked_sub(self.from_end).context("the file has shrunk")?;
+        file.read_exact_at(&mut byte, at)?;
+        file.write_all_at(&[byte[0] ^ 1 << self.bit], at)?;
         Ok(())
     }
 
     /// Restores the bit. Returns false if the file no longer exists.
     pub(crate) fn undo(&self) -> anyhow::Result<bool> {
-        if std::fs::metadata(&self.path).map_or(0, |metadata| metadata.ino()) != self.inode {
+        let Ok(metadata) = std::fs::metadata(&self.path) else { return Ok(false) };
+        // An encrypted store replaces a table file by a copy under a new key, which has the same bit flipped.
+        let is_table = self.path.extension().is_some_and(|it| it == "sst");
+        if metadata.ino() != self.inode && !is_table {
             return Ok(false);
         }
         self.flip()?;
