@@ -57,6 +57,12 @@ fn source(file: &Option<PathBuf>, command: &Option<String>) -> Option<KeySource>
     file.clone().map(KeySource::File).or_else(|| command.clone().map(KeySource::Command))
 }
 
+/// True if `file` lies in `directory`, by their names or by those to which their links lead.
+fn lies_in(file: &Path, directory: &Path) -> bool {
+    let resolved = file.canonicalize().ok().zip(directory.canonicalize().ok());
+    file.starts_with(directory) || resolved.is_some_and(|(file, it)| file.starts_with(it))
+}
+
 impl EncryptionConfig {
     /// Encrypts with the master key in `file`.
     pub fn from_key_file(file: impl Into<PathBuf>) -> Self {
@@ -93,7 +99,7 @@ impl EncryptionConfig {
              with --encryption-key-file, and add --decrypt-store"
         } else if self.key().is_none() && self.decrypt_store {
             "--decrypt-store needs the store's key: --encryption-key-file or --encryption-key-command"
-        } else if self.key_file.as_ref().is_some_and(|file| file.starts_with(data_dir)) {
+        } else if self.key_file.as_ref().is_some_and(|file| lies_in(file, data_dir)) {
             "the encryption key must not lie in the data directory that it protects"
         } else if self.data_key_lifetime.min(self.key_timeout) < DURATION_MIN {
             "encryption.data-key-lifetime and encryption.key-timeout must be at least 1s"

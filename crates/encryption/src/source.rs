@@ -5,21 +5,22 @@ use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use zeroize::Zeroizing;
 
 use crate::key::MasterKey;
 
-/// No more than this is read of a file, or of each output of a command.
+/// No more than this is read of a file, or kept of each output of a command.
 const READ_BYTES_MAX: usize = 4096;
 /// An error quotes at most so many characters of what a command has said.
 const QUOTED_CHARS_MAX: usize = 300;
 /// A word with this many hexadecimal digits may be a key, so an error does not quote it.
 const SECRET_DIGITS_MIN: usize = 32;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 type Sensitive = Zeroizing<Vec<u8>>;
 
@@ -58,26 +59,23 @@ fn name_of(path: &Path) -> String {
     }
 }
 
-/// Runs `work` on a thread of its own, which is left behind after `limit`.
-fn within<T: Send + 'static>(
-    limit: Duration,
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let (sender, receiver) = sync_channel(1);
-    std::thread::Builder::new().name("master-key".to_owned()).spawn(move || sender.send(work()))?;
-    let late = io::Error::new(io::ErrorKind::TimedOut, format!("no result after {limit:?}"));
-    receiver.recv_timeout(limit).unwrap_or(Err(late))
-}
-
-/// The file may be a pipe, or lie on a file system that hangs.
+/// The file may be a pipe, or lie on a file system that hangs. So a thread reads it, which is left behind after `limit`.
 fn read_file(path: &Path, limit: Duration) -> Result<Sensitive, String> {
     let path = path.to_owned();
-    let read = move || {
+    let read = move || -> io::Result<Sensitive> {
         let mut saved = Zeroizing::new(Vec::with_capacity(READ_BYTES_MAX));
         File::open(path)?.take(READ_BYTES_MAX as u64).read_to_end(&mut saved)?;
         Ok(saved)
     };
-    within(limit, read).map_err(|error| format!("cannot be read: {error}"))
+    let (sender, receiver) = sync_channel(1);
+    let thread = std::thread::Builder::new().name("master-key".to_owned());
+    let spawned = thread.spawn(move || sender.send(read()));
+    let saved = spawned.and_then(|_| receiver.recv_timeout(limit).unwrap_or(Err(late(limit))));
+    saved.map_err(|error| format!("cannot be read: {error}"))
+}
+
+fn late(limit: Duration) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no result after {limit:?}"))
 }
 
 fn run(line: &str, limit: Duration) -> Result<Sensitive, String> {
@@ -85,31 +83,56 @@ fn run(line: &str, limit: Duration) -> Result<Sensitive, String> {
     command.args(["-c", line]).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| format!("cannot run: sh: {error}"))?;
-    let (group, stdout, stderr) =
-        (Pid::from_child(&child), child.stdout.take(), child.stderr.take());
-    let failure = match within(limit, move || child.wait()) {
-        Ok(status) if status.success() => return Ok(written_to(stdout)),
+    let mut outputs = [(); 2].map(|()| Zeroizing::new(Vec::with_capacity(2 * READ_BYTES_MAX)));
+    let ended = wait(&mut child, &mut outputs, limit);
+    let [stdout, stderr] = outputs;
+    let failure = match ended {
+        Ok(status) if status.success() => return Ok(stdout),
         Ok(status) => format!("has failed ({status})"),
         Err(error) => {
             // It may have ended just now.
-            let _ = kill_process_group(group, Signal::KILL);
+            let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
             format!("was stopped ({error})")
         }
     };
-    Err(match last_line(&written_to(stderr)) {
+    Err(match last_line(&stderr) {
         Some(said) => format!("{failure}: {said}"),
         None => failure,
     })
 }
 
-/// What is in `pipe` now. A command may leave an agent behind that keeps the pipe open.
-fn written_to(pipe: Option<impl Read + AsFd>) -> Sensitive {
-    let mut written = Zeroizing::new(Vec::with_capacity(READ_BYTES_MAX));
-    if let Some(pipe) = pipe.filter(|pipe| rustix::io::ioctl_fionbio(pipe, true).is_ok()) {
-        // An open and empty pipe ends the read with an error.
-        let _ = pipe.take(READ_BYTES_MAX as u64).read_to_end(&mut written);
+/// Reads the outputs of `child` until it ends. It may leave an agent behind that keeps them open.
+#[expect(clippy::disallowed_methods, reason = "a real process takes real time")]
+fn wait(
+    child: &mut Child,
+    outputs: &mut [Sensitive; 2],
+    limit: Duration,
+) -> io::Result<ExitStatus> {
+    let [stdout, stderr] = outputs;
+    let begun = Instant::now();
+    while begun.elapsed() < limit {
+        let status = child.try_wait()?;
+        read_tail(child.stdout.as_mut(), stdout)?;
+        read_tail(child.stderr.as_mut(), stderr)?;
+        match status {
+            Some(status) => return Ok(status),
+            None => std::thread::sleep(POLL_INTERVAL),
+        }
     }
-    written
+    Err(late(limit))
+}
+
+/// Appends what is in `pipe` now to `tail`, which keeps its last [`READ_BYTES_MAX`].
+fn read_tail(pipe: Option<impl Read + AsFd>, tail: &mut Vec<u8>) -> io::Result<()> {
+    let Some(mut pipe) = pipe else { return Ok(()) };
+    let mut unread = rustix::io::ioctl_fionread(&pipe)?;
+    while unread > 0 {
+        let part = unread.min(READ_BYTES_MAX as u64);
+        pipe.by_ref().take(part).read_to_end(tail)?;
+        tail.drain(..tail.len().saturating_sub(READ_BYTES_MAX));
+        unread -= part;
+    }
+    Ok(())
 }
 
 /// The last line that is not blank, without control characters or anything like a key.
@@ -140,7 +163,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "AB".repeat(32)).unwrap();
         let id = KeySource::File(file.path().to_owned()).load(AMPLE).unwrap().id();
-        assert_eq!(output_of("echo warning >&2; echo KEY", AMPLE).unwrap().id(), id);
+        assert_eq!(output_of("seq 100000 >&2; echo KEY", AMPLE).unwrap().id(), id);
         // The agent holds the pipe until its reader has gone.
         let with_agent = "echo KEY; (while printf ' '; do sleep 0.1; done) &";
         assert_eq!(output_of(with_agent, AMPLE).unwrap().id(), id);

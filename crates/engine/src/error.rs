@@ -205,9 +205,14 @@ impl CodedError for EngineError {
                 "the data on disk is corrupt: do not repair it in place; check the disk, then start \
                  the node with --rebuild-damaged, which sets this store aside and joins as a new one"
             }
+            EngineError::Io { what: ENCRYPTION, detail } if detail.contains("feature level") => {
+                "the store is unchanged: upgrade all nodes, do not hold the level, and run this \
+                 node once without a key"
+            }
             EngineError::Io { what: ENCRYPTION, .. } => {
-                "the store is unchanged: check --encryption-key-file or --encryption-key-command; \
-                 a change of the key also needs --old-encryption-key-file"
+                "the store is unchanged: give its key, as 64 hexadecimal digits, with \
+                 --encryption-key-file or --encryption-key-command; to change the key, \
+                 `cribwork start` also needs --old-encryption-key-file"
             }
             EngineError::Io { detail, .. } => io_hint(detail),
             EngineError::DiskFull { .. } => {

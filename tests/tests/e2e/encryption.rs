@@ -105,7 +105,7 @@ fn marked_files(settings: &str) -> Vec<[Vec<PathBuf>; 2]> {
     wait_for_replicas(&cluster, 3);
     drop(feed);
     for node in cluster.nodes() {
-        for page in ["events", "ranges", "txns", "heatmap", "keys"] {
+        for page in ["events", "ranges", "txns", "heatmap"] {
             assert_eq!(http_get(&node.flags().http, &format!("/api/v1/{page}")).unwrap().0, 200);
         }
     }
@@ -147,7 +147,8 @@ fn wait_for_stores(cluster: &Cluster, is_done: impl Fn(&Value) -> bool) -> Vec<V
     wait_until("the stores have rewritten their files", LIMIT, || {
         let nodes = cluster.json(&["nodes"]);
         let all = nodes.as_array().unwrap();
-        match all.iter().all(|node| !node["version"].is_null() && is_done(&node["encryption"])) {
+        match all.iter().all(|node| node["encrypted"].is_boolean() && is_done(&node["encryption"]))
+        {
             true => Ok(all.iter().map(|node| node["encryption"].clone()).collect()),
             false => Err(nodes.to_string()),
         }
@@ -165,7 +166,7 @@ pub(crate) fn reconfigure_and_kill(node: &mut Node, settings: &str) {
 fn a_running_cluster_turns_encryption_on_changes_its_keys_and_turns_it_off() {
     let (mut cluster, load) = (Cluster::with_ranges(3, 2), Load::new());
     load.block_on(write_all(&cluster, 1));
-    cluster.run(&["rotate-key"]).fails(1, &["no store is encrypted"]);
+    cluster.run(&["rotate-key"]).fails(1, &["no store encrypts its files"]);
     reconfigure_and_kill(cluster.node(0), &with_key(1));
     wait_until("health warns", LIMIT, || match cluster.run(&["health"]).stdout {
         said if said.contains("encryption at rest is off on stores 2, 3") => Ok(()),
@@ -238,6 +239,19 @@ fn a_mistake_with_the_key_ends_the_start_and_changes_no_file() {
         );
         assert!(contents(&data) == before, "{settings} has changed a file");
     }
+    let refuses = |flags: &[&str], cause| {
+        let start = ["start", "--data-dir", data.to_str().unwrap()];
+        let ports = ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+        let refused = run(&[&start[..], &ports, flags].concat(), LIMIT);
+        assert!(refused.code != Some(0) && refused.stderr.contains(cause), "{refused:?}");
+    };
+    refuses(&["--encryption-key-command", ""], "the output of the key command is empty");
+    let link = data.with_extension("link");
+    std::os::unix::fs::symlink(data.join("FORMAT"), &link).unwrap();
+    refuses(&["--encryption-key-file", link.to_str().unwrap()], "must not lie in the data");
+    fs::rename(data.join("db/KEYS"), &short).unwrap();
+    refuses(&[], "is encrypted, and no key is given");
+    fs::rename(&short, data.join("db/KEYS")).unwrap();
     let show =
         |more: &[&str]| run(&[&["store", "show", data.to_str().unwrap()], more].concat(), LIMIT);
     show(&[]).fails(1, &[ENCRYPTION]);

@@ -54,7 +54,11 @@ pub(crate) async fn rotate_key(context: &Context) -> Result<(), Failure> {
         }
         None if rotated.is_empty() => {
             let hint = "restart the nodes with --encryption-key-file";
-            Err(Failure::new("CW-ENGINE-ENCRYPTION", "no store is encrypted".to_owned(), hint))
+            Err(Failure::new(
+                "CW-ENGINE-ENCRYPTION",
+                "no store encrypts its files".to_owned(),
+                hint,
+            ))
         }
         None => Ok(()),
     }

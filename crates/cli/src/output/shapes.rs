@@ -105,7 +105,9 @@ pub(crate) struct Node {
     node: shapes::Node<u64>,
     /// Null if the node did not respond, or its build does not report a commit.
     commit: Option<String>,
-    /// Null if the store is plain, or the node did not respond.
+    /// Whether the store needs a master key. Null if the node did not respond.
+    encrypted: Option<bool>,
+    /// Null unless `encrypted` is true.
     encryption: Option<shapes::Encryption>,
 }
 
@@ -114,6 +116,7 @@ impl Node {
         let commit = survey.report(node.store).map(|report| report.commit.clone());
         Self {
             commit: commit.filter(|it| !it.is_empty()),
+            encrypted: survey.report(node.store).map(|report| report.encryption.is_some()),
             encryption: shapes::Encryption::of(node.store, survey),
             node: shapes::Node::new(node, survey),
         }
@@ -123,7 +126,7 @@ impl Node {
     fn encryption_cells(&self) -> [String; 4] {
         let none = || "-".to_owned();
         let Some(it) = &self.encryption else {
-            let is_known = self.node.tls.is_some();
+            let is_known = self.encrypted.is_some();
             let plain = if is_known { size(self.node.used_bytes) } else { none() };
             return [if is_known { "off".to_owned() } else { none() }, none(), plain, none()];
         };
@@ -280,7 +283,7 @@ mod tests {
         let node = admin::NodeInfo { store: 1, state: "up".to_owned(), ..Default::default() };
         assert_eq!(
             json(&Node::new(node, &Survey::default())),
-            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null,"commit":null,"encryption":null}"#
+            r#"{"store":1,"address":"","http":"","zone":"","state":"up","leaders":0,"replicas":0,"used_bytes":0,"capacity_bytes":0,"disk_full":false,"version":null,"tls":null,"plaintext_connections":null,"commit":null,"encrypted":null,"encryption":null}"#
         );
     }
 

@@ -53,6 +53,11 @@ struct Stated {
     is_encrypted: bool,
 }
 
+/// True if `FORMAT` in `dir` can be read, and says that the store is encrypted. It takes no lock.
+pub(crate) fn states_encryption(dir: &Path) -> bool {
+    fs::read_to_string(dir.join(FORMAT)).is_ok_and(|text| text.trim_end().ends_with(ENCRYPTED))
+}
+
 /// A locked data directory of the right format. Dropping it releases the lock.
 #[derive(Debug)]
 pub(crate) struct DataDir {

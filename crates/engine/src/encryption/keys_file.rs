@@ -13,7 +13,7 @@ use cribwork_types::mutant;
 
 use super::{EncryptionGoal, StoreKeys};
 use crate::EngineError;
-use crate::data_dir::format::{DATABASE, DataDir, sync_dir};
+use crate::data_dir::format::{DATABASE, DataDir, states_encryption, sync_dir};
 
 pub(crate) const KEYS: &str = "KEYS";
 const KEYS_NEXT: &str = "KEYS.next";
@@ -28,6 +28,10 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub fn check_master_keys(dir: &Path, masters: &[MasterKey]) -> Result<(), EngineError> {
     match read(dir, masters) {
         Err(error) if error.is_about_key() => Err(error),
+        // A damaged store must not be rebuilt as a plain one, only because its key was forgotten.
+        _ if masters.is_empty() && states_encryption(dir) => {
+            Err(EngineError::key(format!("{} is encrypted, and no key is given", dir.display())))
+        }
         _ => Ok(()),
     }
 }
@@ -70,6 +74,13 @@ pub(crate) fn prepare(dir: &DataDir, keys: &StoreKeys) -> Result<Option<KeyRing>
     let found = load(dir, &keys.masters)?;
     let Some(changed) = changed_for(keys, found.as_ref(), dir.is_new()) else { return Ok(found) };
     save(&dir.database(), &changed)?;
+    let master_key = changed.master.id();
+    match changed.active() {
+        Some(key) => {
+            tracing::info!(%master_key, data_key = %key.id, "the store has a new master key")
+        }
+        None => tracing::info!(%master_key, "decrypting the store"),
+    }
     Ok(Some(changed))
 }
 

@@ -39,8 +39,7 @@ pub(super) fn check_level(dir: &Path, keys: &StoreKeys) -> Result<(), EngineErro
         return Ok(());
     }
     Err(EngineError::key(format!(
-        "{} cannot be encrypted before its cluster is at feature level {}: start the node without a key \
-         until all nodes are upgraded and the level is not held",
+        "{} cannot be encrypted before it has run in a cluster at feature level {}",
         dir.display(),
         FeatureLevel::ENCRYPTION
     )))
@@ -126,6 +125,7 @@ impl RocksEncryption {
             ring.add_key(now_ms);
         })?;
         self.is_survey_due.store(true, Ordering::SeqCst);
+        tracing::info!(retires_others, "new files get a new data key");
         Ok(())
     }
 
@@ -137,11 +137,19 @@ impl RocksEncryption {
         if !is_due || ring.keys().is_empty() {
             return Ok(Vec::new());
         }
+        let was_rewriting = ring.may_have_outdated_files();
         drop(ring);
         let survey = self.survey()?;
         let concluded = survey.conclude(&self.files, &self.database.dir);
         self.is_survey_due.fetch_or(survey.is_inconclusive || concluded.is_err(), Ordering::SeqCst);
         concluded?;
+        let ring = self.files.ring();
+        if ring.keys().is_empty() {
+            tracing::info!("the store is decrypted, and starts without a key from now on");
+        } else if was_rewriting && !ring.may_have_outdated_files() {
+            tracing::info!("all files of the store have its current data keys");
+        }
+        drop(ring);
         if survey.outdated.keys().any(|name| is_log(name.as_ref())) {
             self.start_new_logs()?;
         }

@@ -107,16 +107,13 @@ pub(super) fn settings(global: &Global, flags: &Start) -> Result<Settings, Failu
 
 /// A flag for a key replaces the file's setting for that key, whether that names a file or a command.
 fn set_encryption(encryption: &mut EncryptionConfig, node: &NodeFlags) -> Result<(), ServerError> {
-    let command = |text: &Option<String>| text.clone().filter(|text| !text.trim().is_empty());
-    let key_command = command(&node.encryption_key_command);
-    if node.encryption_key_file.is_some() || key_command.is_some() {
+    if node.encryption_key_file.is_some() || node.encryption_key_command.is_some() {
         encryption.key_file.clone_from(&node.encryption_key_file);
-        encryption.key_command = key_command;
+        encryption.key_command.clone_from(&node.encryption_key_command);
     }
-    let old_key_command = command(&node.old_encryption_key_command);
-    if node.old_encryption_key_file.is_some() || old_key_command.is_some() {
+    if node.old_encryption_key_file.is_some() || node.old_encryption_key_command.is_some() {
         encryption.old_key_file.clone_from(&node.old_encryption_key_file);
-        encryption.old_key_command = old_key_command;
+        encryption.old_key_command.clone_from(&node.old_encryption_key_command);
     }
     let decrypts = value("decrypt-store", &node.decrypt_store, Config::parse_bool)?;
     set(&mut encryption.decrypt_store, decrypts);
