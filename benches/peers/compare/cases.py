@@ -16,6 +16,8 @@ GO_LOADS = (GO_TRANSFER, ORDER, GO_ORDER)
 TIKV = "tikv"
 # As a peer, this stands for Cribwork's own nodes under client-go.
 CLIENT_GO = "client-go"
+# `kv scan --count` over all rows.
+SCAN = "scan"
 # Puts after the ranges have quiesced.
 WAKE = "wake"
 # Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
@@ -49,6 +51,7 @@ PEERS = {
     ORDER: (TIKV, CLIENT_GO),
     GO_ORDER: (TIKV,),
     WAKE: (),
+    SCAN: (),
     **dict.fromkeys(YCSB, ("etcd", "etcd-debian")),
     **dict.fromkeys(ON_NEW_CLUSTER, ()),
     **dict.fromkeys(API, ("etcd", "etcd-debian")),
@@ -69,8 +72,8 @@ RELAYED = ("etcd", "etcd-debian", TIKV, CLIENT_GO, BASELINE)
 
 ETCDS = "peers=etcd+etcd-debian"
 API_LOADS = ("api-put", "api-swap", "api-get", "api-watch,workers=1", "api-watch,workers=1000")
-# The rows of the last take six times the size of its block cache.
-ENCRYPTED_LOADS = ("transfer", "put", "sustained,kib=16,mib=1024", "ycsb-e,keys=200000,memory=1024")
+# The rows of the last take eight times the size of its block cache.
+ENCRYPTED_LOADS = ("transfer", "put", "sustained,kib=16,mib=1024", f"{SCAN},keys=300000,memory=1024")
 # Each of these groups is one row of the performance goals.
 GOALS = {
     "bank-serializable": [f"transfer,workers={workers},peers=postgres" for workers in (16, 64)],
@@ -162,6 +165,8 @@ class Case:
             return self.work
         if self.work == NOTIFY:
             return f"{NOTIFY}, {self.gap} ms apart{', at a follower' * self.spread}"
+        if self.work == SCAN:
+            return f"{SCAN}, {self.keys:,} rows"
         if self.work in BULK:
             return f"{self.work}, {self.keys:,} keys{', at a follower' * self.spread}"
         if self.work in API:

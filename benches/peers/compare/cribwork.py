@@ -21,6 +21,7 @@ from compare.cases import (
     GO_LOADS,
     ON_NEW_CLUSTER,
     ORDER,
+    SCAN,
     WAKE,
     YCSB,
     Case,
@@ -120,6 +121,10 @@ def _load(nodes: Nodes, case: Case) -> Load:
     if case.work in YCSB:
         nodes.split(*ycsb.split_keys(case.ranges))
         return ycsb.prepare(case, ["db=tikv", "tikv.type=raw", f"tikv.pd={nodes.endpoints}"])
+    if case.work == SCAN:
+        # A workload that only reads writes all its keys first.
+        nodes.workload("kv", case, 0.1, "--keys", case.keys, "--value-size", "1KiB", "--read-percent", 100)
+        return lambda seconds: _scan(nodes, seconds)
     flags: list[object]
     if case.work in BANK:
         name, flags = "bank", ["--mode", BANK[case.work], "--accounts", case.accounts]
@@ -127,6 +132,14 @@ def _load(nodes: Nodes, case: Case) -> Load:
     else:
         name, flags = "kv", ["--keys", case.keys, "--read-percent", 100 if case.work == "get" else 0]
     return lambda seconds: from_report(nodes.workload(name, case, seconds, *flags))
+
+
+def _scan(nodes: Nodes, seconds: float) -> Sample:
+    """Count all rows again and again. An operation is one row."""
+    begun, rows = time.monotonic(), 0
+    while time.monotonic() < begun + seconds:
+        rows += nodes.ask("kv", "scan", "", "", "--count")["count"]
+    return Sample(rows, rows / (time.monotonic() - begun))
 
 
 def _sustain(nodes: Nodes, case: Case) -> Sample:
