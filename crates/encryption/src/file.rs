@@ -9,7 +9,7 @@
 
 use aes::Aes256Enc;
 use ctr::cipher::{InnerIvInit, KeyInit, StreamCipher, StreamCipherSeek};
-use ctr::{Ctr128BE, CtrCore};
+use ctr::{Ctr64BE, CtrCore};
 
 use crate::key::{DataKey, KeyId, derive, random};
 
@@ -97,8 +97,9 @@ impl FileCipher {
         self.stream_at(offset).apply_keystream_b2b(input, output);
     }
 
-    fn stream_at(&self, offset: u64) -> Ctr128BE<&Aes256Enc> {
-        let mut stream = Ctr128BE::from_core(CtrCore::inner_iv_init(&self.0, &Default::default()));
+    /// No file reaches the upper half of the counter, and a counter of 64 bits is faster.
+    fn stream_at(&self, offset: u64) -> Ctr64BE<&Aes256Enc> {
+        let mut stream = Ctr64BE::from_core(CtrCore::inner_iv_init(&self.0, &Default::default()));
         stream.seek(offset);
         stream
     }
