@@ -119,7 +119,12 @@ impl TestNode {
             metrics: PlacementMetrics::register(&mut Registry::default()),
         });
         drop(_entered);
-        Self { runtime, engine, driver, plan, silent, is_paused, network, others }
+        let node = Self { runtime, engine, driver, plan, silent, is_paused, network, others };
+        // An earlier request would be forwarded to the silent address, and on a busy machine use up its retries there.
+        if !is_paused && node.plan.placement_members == [store] {
+            node.wait(wait_until("the driver leads", || node.driver.leads()));
+        }
+        node
     }
 
     /// Simulates a power failure, and returns the next incarnation.
