@@ -72,8 +72,6 @@ pub(crate) enum StoreArg {
     Memory,
     /// RocksDB; simulates process crashes but not power loss.
     Rocks,
-    /// The same, encrypted.
-    Encrypted,
 }
 
 #[derive(Args)]

@@ -22,7 +22,6 @@ fn plan(seed: u64, common: &Common) -> Plan {
     let plan = match common.store {
         StoreArg::Memory => plan,
         StoreArg::Rocks => plan.with_store(StoreKind::Rocks),
-        StoreArg::Encrypted => plan.with_store(StoreKind::Encrypted),
     };
     common.without.iter().fold(plan, |plan, kind| plan.without(*kind))
 }
@@ -81,10 +80,8 @@ fn run_args(seed: u64, common: &Common) -> anyhow::Result<Vec<String>> {
         let name = serde_json::to_value(kind)?;
         args.extend(["--without".to_owned(), name.as_str().unwrap_or_default().to_owned()]);
     }
-    match common.store {
-        StoreArg::Memory => {}
-        StoreArg::Rocks => args.push("--store=rocks".to_owned()),
-        StoreArg::Encrypted => args.push("--store=encrypted".to_owned()),
+    if common.store == StoreArg::Rocks {
+        args.extend(["--store".to_owned(), "rocks".to_owned()]);
     }
     Ok(args)
 }

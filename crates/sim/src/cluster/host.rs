@@ -92,7 +92,7 @@ impl Host {
             name: name(number),
             zone: Mutex::new(plan.zone(number)),
             clock: HostClock::new(stepped, of(&plan.drift), of(&plan.wall_off_ms)),
-            disk: SimDisk::new(plan.store)?,
+            disk: SimDisk::new(plan.store, number)?,
             is_switched_off: AtomicBool::new(false),
             join_count: AtomicUsize::new(plan.nodes),
             nodes: plan.nodes,

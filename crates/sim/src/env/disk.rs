@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use cribwork_engine::summary::{Found, Search, SizeProfile};
-use cribwork_engine::{Cursor, DiskSpace, Engine, EngineError, EngineSnapshot};
+use cribwork_engine::{Cursor, DiskSpace, EncryptionGoal, Engine, EngineError, EngineSnapshot};
 use cribwork_engine::{Incoming, IncomingStep, Intercepted};
 use cribwork_mvcc::{WriteKind, WriteRef};
 use cribwork_types::quirk::{Quirk, strikes};
@@ -36,6 +36,7 @@ pub(crate) enum DiskFault {
 /// The disk of one host. It outlives the node.
 pub(crate) struct SimDisk {
     kind: StoreKind,
+    encryption: EncryptionGoal,
     /// The store that the current incarnation writes to. A crash may replace it.
     store: Mutex<Store>,
     /// Whether the store was replaced since the last [`Self::take_new`].
@@ -62,12 +63,19 @@ const BLOCKS: u64 = 64;
 const CAPACITY_BYTES: u64 = 100 << 30;
 
 impl SimDisk {
+    /// The disk of the host with this number. Every second host encrypts its RocksDB.
+    ///
     /// # Errors
     /// If RocksDB cannot be created.
-    pub(crate) fn new(kind: StoreKind) -> anyhow::Result<Arc<Self>> {
+    pub(crate) fn new(kind: StoreKind, host: usize) -> anyhow::Result<Arc<Self>> {
+        let encryption = match host % 2 {
+            0 => EncryptionGoal::Encrypted { now_ms: 0 },
+            _ => EncryptionGoal::Plain,
+        };
         Ok(Arc::new(Self {
             kind,
-            store: Mutex::new(Store::new(kind)?),
+            encryption,
+            store: Mutex::new(Store::new(kind, encryption)?),
             is_new: AtomicBool::new(false),
             is_copy: AtomicBool::new(false),
             fault: AtomicU8::new(DiskFault::None as u8),
@@ -100,7 +108,7 @@ impl SimDisk {
 
     /// Replaces the contents with an empty store. The node must be down.
     pub(crate) fn replace_with_empty(&self) {
-        self.replace(Store::new(self.kind).unwrap_or_else(creation_failed), false);
+        self.replace(Store::new(self.kind, self.encryption).unwrap_or_else(creation_failed), false);
     }
 
     /// A copy of the current contents.
@@ -387,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_replaced_disk_is_empty_and_reports_it_once() -> anyhow::Result<()> {
-        let disk = SimDisk::new(StoreKind::Memory)?;
+        let disk = SimDisk::new(StoreKind::Memory, 1)?;
         let mut batch = WriteBatch::new();
         batch.put(Cf::Raw, "k", "v");
         disk.engine().write(&batch)?;
@@ -406,7 +414,7 @@ mod tests {
         batch.put(Cf::Write, "k", commit.encode());
         batch.delete(Cf::Write, "k");
         batch.put(Cf::Write, "k", rollback.encode());
-        let disk = SimDisk::new(StoreKind::Memory)?;
+        let disk = SimDisk::new(StoreKind::Memory, 1)?;
         DiskEngine::new(disk.clone(), None).write(&batch)?;
         assert_eq!(Vec::from_iter(disk.archive.lock().values()), [&commit.encode()]);
         Ok(())

@@ -24,8 +24,6 @@ pub enum StoreKind {
     Memory,
     /// RocksDB in a temporary directory. It simulates process crashes but not power loss.
     Rocks,
-    /// The same, encrypted.
-    Encrypted,
 }
 
 /// The store of one disk.
@@ -46,15 +44,11 @@ impl Store {
     ///
     /// # Errors
     /// If RocksDB cannot be created.
-    pub(crate) fn new(kind: StoreKind) -> anyhow::Result<Self> {
+    pub(crate) fn new(kind: StoreKind, goal: EncryptionGoal) -> anyhow::Result<Self> {
         Ok(match kind {
             StoreKind::Memory => Store::Memory(MemoryEngine::new()),
-            StoreKind::Rocks | StoreKind::Encrypted => {
+            StoreKind::Rocks => {
                 let base = TempDir::new().context("cannot create a store directory")?;
-                let goal = match kind {
-                    StoreKind::Encrypted => EncryptionGoal::Encrypted { now_ms: 0 },
-                    _ => EncryptionGoal::Unchanged,
-                };
                 let engine = open(&base.path().join("0"), goal)?;
                 Store::Rocks(Rocks { base, incarnation: 0, engine })
             }
@@ -175,7 +169,7 @@ mod tests {
     #[test]
     fn a_crash_leaves_what_was_synced() -> anyhow::Result<()> {
         for kind in [StoreKind::Memory, StoreKind::Rocks] {
-            let mut store = Store::new(kind)?;
+            let mut store = Store::new(kind, EncryptionGoal::Encrypted { now_ms: 0 })?;
             let engine = store.engine();
             let mut batch = WriteBatch::new();
             batch.put(Cf::Raw, "k", "v");
