@@ -86,6 +86,7 @@ fn check_nodes(cluster: &mut Cluster) {
             node,
             &[
                 &fields[..],
+                &["encrypted", "encryption"],
                 &["used_bytes", "capacity_bytes", "disk_full", "version"],
                 &["tls", "plaintext_connections", "commit"],
             ]

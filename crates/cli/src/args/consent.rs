@@ -42,7 +42,7 @@ mod tests {
         txn wait, user create, user list, verify, version, whoami, workload check";
     /// Commands that move data, and lose none.
     const MOVING: &str =
-        "decommission, drain, merge, move-replica, scatter, split, transfer-leader";
+        "decommission, drain, merge, move-replica, rotate-key, scatter, split, transfer-leader";
     /// Commands that change only the keys, the record or the files that their arguments name.
     const NAMED: &str = "backup forget, cert node, cert revoke, cert user, config reset, config set, kv cas, \
         kv export, kv put, man, role grant, role revoke, rule delete, rule set, txn apply, txn export, txn put, \
