@@ -23,7 +23,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Checks that `masters` open the store in `dir`, if there is an encrypted one. It changes no file, and takes no lock.
 ///
 /// # Errors
-/// If the key is wrong or missing. Damage is left to whoever opens the store.
+/// If the key is wrong or missing. Opening the store reports any damage.
 #[doc(hidden)]
 pub fn check_master_keys(dir: &Path, masters: &[MasterKey]) -> Result<(), EngineError> {
     match read(dir, masters) {
