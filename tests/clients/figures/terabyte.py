@@ -124,7 +124,7 @@ class Model:
 
 
 def run_model(directory: Path, kib: int, api_flag: str) -> Outcome:
-    flags = ["--config", str(Path(__file__).with_suffix(".toml")), "--memory", f"{MEMORY_MIB}MiB"]
+    flags = ["--config", str(Path(__file__).with_suffix(".toml")), "--memory", f"{MEMORY_MIB}MiB", "--workers", "3"]
     found = {}
     with running(directory, ranges=16, flags=flags, patience=LIMIT, scale=SCALE) as nodes:
         # A real terabyte takes hours to load, so its first, small ranges merge meanwhile.
