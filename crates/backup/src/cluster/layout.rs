@@ -26,14 +26,19 @@ pub(crate) struct Layout {
     /// The start of each range, ascending, and its leader's store.
     ranges: Vec<(Bytes, Option<StoreId>)>,
     stores: usize,
+    /// True if every store has a replica of every range.
+    is_fully_replicated: bool,
 }
 
 impl Cluster {
     pub(crate) async fn layout(&self) -> Result<Layout, ClientError> {
         let stores = self.retry(|| self.client.store_count()).await?;
-        let ranges = self.retry(|| self.client.ranges(KeyRange::all(), 0)).await?.into_iter();
-        let ranges = ranges.map(|it| (it.range.span.start, it.leader.map(|leader| leader.store)));
-        Ok(Layout { ranges: ranges.collect(), stores })
+        let ranges = self.retry(|| self.client.ranges(KeyRange::all(), 0)).await?;
+        let is_fully_replicated = ranges.iter().all(|it| it.range.replicas.len() >= stores);
+        let ranges = ranges
+            .into_iter()
+            .map(|it| (it.range.span.start, it.leader.map(|leader| leader.store)));
+        Ok(Layout { ranges: ranges.collect(), stores, is_fully_replicated })
     }
 }
 
@@ -83,6 +88,16 @@ impl Layout {
         self.ranges[..self.ranges.partition_point(|(start, _)| *start <= key)].last()?.1
     }
 
+    /// As [`Self::spread`], for writes. If every store applies all of them anyway, they stay in key order. Its files then
+    /// hardly overlap, so compactions need not rewrite them.
+    pub(crate) fn write_order<'i, T>(
+        &self,
+        items: &'i [T],
+        start: impl Fn(&T) -> (KeyKind, &Bytes),
+    ) -> Vec<&'i T> {
+        if self.is_fully_replicated { items.iter().collect() } else { self.spread(items, start) }
+    }
+
     /// Orders `items`, which are in key order, so that those that run at the same time start on different stores, and
     /// otherwise far apart. `start` gives the first key of an item.
     pub(crate) fn spread<'i, T>(
@@ -123,7 +138,7 @@ mod tests {
         let first = (Bytes::new(), Some(StoreId(1)));
         let last = (key::encode(b"session:").into(), Some(StoreId(1)));
         let ranges = [first].into_iter().chain((1..stores * 100).map(range)).chain([last]);
-        Layout { ranges: ranges.collect(), stores }
+        Layout { ranges: ranges.collect(), stores, is_fully_replicated: stores <= 3 }
     }
 
     #[test]
@@ -149,6 +164,14 @@ mod tests {
             let stores = running.iter().map(|key| layout.store_of(KeyKind::RawDefault, key));
             assert_eq!(stores.collect::<BTreeSet<_>>().len(), 30);
         }
+    }
+
+    #[test]
+    fn writes_are_spread_only_if_the_stores_hold_different_ranges() {
+        let keys: Vec<_> = (0..400).map(session).collect();
+        let order = |stores| layout(stores).write_order(&keys, |key| (KeyKind::RawDefault, key));
+        assert!(order(3).is_sorted());
+        assert_eq!(order(4)[..4], [0, 100, 200, 300].map(|at| &keys[at]));
     }
 
     #[test]

@@ -182,7 +182,8 @@ impl Repository {
         let rate_limit = RateLimit::new(self.runtime.clone(), options.bytes_per_second);
         let writer = Writer::new(cluster, &claim, keyspaces, rate_limit, &*self.progress);
         let layout = cluster.layout().await?;
-        let (order, resumed) = (layout.spread(&pieces, Piece::start), claim.is_resumed());
+        let order = layout.write_order(&pieces, Piece::start);
+        let resumed = claim.is_resumed();
         let write = |piece| {
             self.write_piece(cluster, merged, &writer, piece, resumed)
                 .map_ok(move |rows| (piece, rows))
