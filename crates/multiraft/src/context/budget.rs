@@ -53,6 +53,11 @@ impl Budget {
         self.used() >= self.limit().max(1)
     }
 
+    /// True if the budget is not spent, and no task waits for room.
+    pub(crate) fn has_room(&self) -> bool {
+        !self.is_spent() && self.0.waiting.load(Ordering::Relaxed) == 0
+    }
+
     pub(crate) fn charge(&self, bytes: usize) -> Charge {
         self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
         Charge { budget: self.clone(), bytes: AtomicUsize::new(bytes) }
@@ -61,7 +66,7 @@ impl Budget {
     /// Waits, in the order of arrival, until the budget is not spent. The caller must hold no charge.
     pub(crate) async fn wait_for_room(&self) {
         let shared = &*self.0;
-        if !self.is_spent() && shared.waiting.load(Ordering::Relaxed) == 0 {
+        if self.has_room() {
             return;
         }
         shared.waiting.fetch_add(1, Ordering::Relaxed);

@@ -77,7 +77,7 @@ pub(crate) struct StoreContext {
     pub(crate) support: Support,
     pub(crate) quiesce: QuiescePolicy,
     pub(crate) rpcs: PendingRpcs,
-    append_budgets: DashMap<StoreId, Budget>,
+    append_budgets: DashMap<StoreId, append_budget::PeerBudgets>,
     /// [`crate::RaftMemory`] describes these three.
     pub(crate) instances: Budget,
     pub(crate) incoming_entries: Budget,

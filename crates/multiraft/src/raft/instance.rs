@@ -85,7 +85,6 @@ fn config(options: &MultiRaftOptions, restore: bool) -> Result<Config, String> {
         enable_heartbeat: false,
         enable_elect: false,
         enable_pre_vote: Some(true),
-        backoff: "20ms 40ms 80ms ...500ms".into(),
         // This buffer holds entry timings for openraft's statistics, which are not compiled in. By default it takes 144
         // KiB per instance and is never read.
         log_stage_capacity: Some(1),

@@ -6,10 +6,12 @@
 //! * [`log_store`], [`state_machine`], [`network`]: openraft's storage and network traits.
 //! * [`runtime`]: openraft's async runtime.
 //! * [`outbound`], [`inbound`]: the sending and receiving ends of pipelined appends.
+//! * [`catch_up`]: paces the appends to a member that is behind.
 //! * [`vote_lease`]: replaces openraft's lease with our own.
 //! * [`match_probe`]: speeds up a new leader's search for a follower's match index.
 //! * [`resumption`]: spares a waking leader that search.
 
+mod catch_up;
 mod codec;
 mod inbound;
 mod instance;

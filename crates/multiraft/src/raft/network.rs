@@ -18,7 +18,7 @@ use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -26,6 +26,7 @@ use openraft::raft::{
 use openraft::{AsyncRuntime, OptionalSend};
 use parking_lot::Mutex;
 
+use super::catch_up::CatchUp;
 use super::codec::Appended;
 use super::match_probe::MatchProbe;
 use super::resumption::Resumption;
@@ -68,6 +69,7 @@ impl<A> NetworkFactory<A> {
             store: node.0,
             match_probe: Mutex::new(MatchProbe::Untried),
             has_failed: AtomicBool::new(false),
+            catch_up: CatchUp::default(),
             resumption: self
                 .resumption
                 .and_then(|it| it.for_member(&self.replica, ReplicaId(target))),
@@ -98,6 +100,7 @@ pub(super) struct Network<A> {
     pub(super) match_probe: Mutex<MatchProbe>,
     /// True if the last append got no response.
     pub(super) has_failed: AtomicBool,
+    pub(super) catch_up: CatchUp,
     /// What the member had acknowledged when this leader quiesced.
     pub(super) resumption: Option<Resumption>,
     /// Serves openraft's heartbeat worker: single appends that must not wait behind data.
@@ -221,6 +224,10 @@ impl<A: AsyncRuntime> RaftNetworkV2<Types<A>> for Network<A> {
             };
             Ok(stream)
         })
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(self.catch_up.backoff()))
     }
 
     async fn vote(

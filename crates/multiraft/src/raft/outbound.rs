@@ -13,7 +13,7 @@
 //! when the backlog is flushed or has grown old, with everything written until then.
 //!
 //! *Absent members*: reading the input reads the log. So a stream to a store that is down or has withdrawn reads
-//! nothing until that store is back.
+//! nothing until that store is back. It then [takes turns](super::catch_up) with the other streams to that store.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -30,6 +30,7 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::oneshot;
 
+use super::catch_up::Turns;
 use super::codec::{self, StreamId};
 use super::network::{Network, unreachable};
 use super::types::{self, RaftLogId, Types};
@@ -50,6 +51,8 @@ struct Pipeline<'s, A: AsyncRuntime, S> {
     failed: bool,
     in_flight: VecDeque<InFlight>,
     budget: Budget,
+    /// The charge for a request to a member that is behind, from its read until it is sent.
+    unsent: Option<Charge>,
     held: Option<Held<A>>,
     /// Deferred entries that wait for the next flush. No further input is read meanwhile.
     deferred: Option<Held<A>>,
@@ -74,6 +77,8 @@ const ABSENCE_MAX: Duration = Duration::from_secs(3);
 const URGENT_BYTES_MAX: usize = 4 << 10;
 /// The first request of a stream may be a guess. Above this many bytes, the follower is asked before it is sent.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
+/// A member is behind if a request of more bytes ends before the commit index.
+const UNPACED_BYTES_MAX: usize = 64 << 10;
 /// Requests above this many bytes are not deferred: they gain nothing from batching.
 const DEFERRED_BYTES_MAX: usize = LOG_READ_BYTES_MAX / 4;
 /// The same limit in entries: more entries are waiting behind a full request.
@@ -129,6 +134,7 @@ struct InFlight {
     has_entries: bool,
     is_urgent: bool,
     _charge: Charge,
+    _catch_up_charge: Option<Charge>,
 }
 
 enum Step<A: AsyncRuntime> {
@@ -137,6 +143,8 @@ enum Step<A: AsyncRuntime> {
     HeldPause,
     DeferredPause,
     Flush,
+    /// The stream has waited for its turn in vain.
+    NoTurn,
 }
 
 fn entry_bytes<A: AsyncRuntime>(request: &AppendEntriesRequest<Types<A>>) -> usize {
@@ -221,6 +229,7 @@ where
         failed: false,
         in_flight: VecDeque::new(),
         budget: context.append_budget(network.store),
+        unsent: None,
         held: None,
         deferred: None,
         flushes: 0,
@@ -233,17 +242,21 @@ where
     }))
 }
 
-impl<A, S> Pipeline<'_, A, S>
+impl<'s, A, S> Pipeline<'s, A, S>
 where
     A: AsyncRuntime,
     S: Stream<Item = AppendEntriesRequest<Types<A>>> + Send + Unpin + 'static,
 {
     async fn next_answer(&mut self) -> Option<Answer<A>> {
         let is_new = !self.sent_any && !self.failed && !self.input_ended;
-        if is_new && is_absent(self.network) && !Box::pin(wait_for_member(self.network)).await {
-            return Some(self.fail(ABSENT));
+        if is_new && is_absent(self.network) {
+            if !Box::pin(wait_for_member(self.network)).await {
+                return Some(self.fail(ABSENT));
+            }
+            self.network.catch_up.note_return();
         }
         let answer = self.exchange().await?;
+        self.unsent = None;
         self.network.has_failed.store(answer.is_err(), Ordering::Relaxed);
         Some(answer)
     }
@@ -269,6 +282,7 @@ where
                     return Some(self.fail(DEPOSED));
                 }
                 Step::Request(Some(request)) => {
+                    self.unsent = self.turns().map(|turns| turns.charge(entry_bytes(&request)));
                     if let Some(matched) = self.repeat_acknowledgement(&request) {
                         return Some(Ok(Ok(Some(matched))));
                     }
@@ -281,7 +295,9 @@ where
                     if !self.take(request) {
                         return Some(self.fail(UNSENT));
                     }
+                    self.unsent = None;
                 }
+                Step::NoTurn => return Some(self.fail(UNSENT)),
                 Step::DeferredPause => {
                     self.network.replica.backlog().clear();
                     if !self.send_deferred() {
@@ -302,11 +318,24 @@ where
         }
     }
 
+    fn turns(&self) -> Option<Turns<'s>> {
+        self.network.catch_up.turns(&self.network.replica, self.network.store)
+    }
+
     async fn step(&mut self) -> Step<A> {
         let has_deferred = self.deferred.is_some();
         let in_flight_max = if self.budget.is_spent() { 1 } else { PIPELINE_MAX };
-        let may_read = !self.input_ended && !has_deferred && self.in_flight.len() < in_flight_max;
+        let mut may_read =
+            !self.input_ended && !has_deferred && self.in_flight.len() < in_flight_max;
         let has_answer = !self.in_flight.is_empty();
+        if may_read && let Some(turns) = self.turns().filter(|turns| !turns.is_free()) {
+            // A stream that holds a part of the budget must not wait for it.
+            if has_answer {
+                may_read = false;
+            } else if !Box::pin(turns.wait()).await {
+                return Step::NoTurn;
+            }
+        }
         let has_held = self.held.is_some();
         let head = self.in_flight.front_mut();
         let held = self.held.as_mut();
@@ -466,9 +495,18 @@ where
             return false;
         }
         self.sent_any = true;
-        self.announced.note(request.leader_commit, entry_bytes(request), asked.sent);
-        let has_entries = !request.entries.is_empty();
-        self.in_flight.push_back(InFlight { answer, asked, has_entries, is_urgent, _charge });
+        let bytes = entry_bytes(request);
+        self.announced.note(request.leader_commit, bytes, asked.sent);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        self.network.catch_up.note_sent(bytes > UNPACED_BYTES_MAX && last < request.leader_commit);
+        self.in_flight.push_back(InFlight {
+            answer,
+            asked,
+            has_entries: last.is_some(),
+            is_urgent,
+            _charge,
+            _catch_up_charge: self.unsent.take(),
+        });
         true
     }
 

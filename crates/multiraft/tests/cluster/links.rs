@@ -1,14 +1,17 @@
 //! Slow and long links.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cribwork_engine::MemoryEngine;
 use cribwork_multiraft::ReplicaChange;
 use cribwork_testkit::wait_until_within;
-use cribwork_types::{ReplicaId, StoreId};
+use cribwork_types::{RangeId, ReplicaId, StoreId};
 
 use crate::conf_change::change_range;
 use crate::harness::{Cluster, RANGE, eventually, pass};
+use crate::waking::ranges;
 
 const ROUND_TRIP: Duration = Duration::from_millis(300);
 
@@ -103,6 +106,42 @@ async fn a_follower_behind_a_slow_link_is_sent_each_entry_once() {
         })
         .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_ranges_of_a_returned_store_catch_up_in_turn() {
+    const RANGES: u64 = 24;
+    let mut cluster = Cluster::start_with(|_| {}, ranges(RANGES)).await;
+    let names = Vec::from_iter((0..RANGES).map(|it| (RangeId(it + 1), format!("k{it:03}x"))));
+    for (range, name) in &names {
+        cluster.put(*range, name, "v").await;
+        cluster.settle(*range).await;
+    }
+    let engine = cluster.kill(StoreId(3));
+    let mut targets = Vec::new();
+    for (range, name) in &names {
+        for _ in 0..12 {
+            cluster.put(*range, name, &"v".repeat(128 << 10)).await;
+        }
+        targets.push((*range, cluster.leader(*range).await.applied_index()));
+    }
+    // The pauses between the attempts reach their limit.
+    pass(Duration::from_secs(30)).await;
+    let sent = Arc::new(AtomicUsize::new(cluster.wire.delivered_bytes()));
+    let counted = sent.clone();
+    cluster.wire.drop_if(move |_, _, message| {
+        counted.fetch_add(message.payload.len(), Ordering::Relaxed);
+        false
+    });
+    cluster.wire.set_bandwidth(8 << 20);
+    cluster.boot(StoreId(3), engine);
+    wait_until_within(Duration::from_secs(10), "the store to catch up", || {
+        let queued = sent.load(Ordering::Relaxed).saturating_sub(cluster.wire.delivered_bytes());
+        assert!(queued < 8 << 20, "all ranges caught up at once: {queued} bytes");
+        let applied = |range| cluster.replica(StoreId(3), range).unwrap().applied_index();
+        targets.iter().all(|(range, target)| applied(*range) >= *target)
+    })
+    .await;
 }
 
 const FOURTH: StoreId = StoreId(4);

@@ -171,9 +171,13 @@ impl LogRetention {
         self.floor.store(index, Ordering::Relaxed);
     }
 
+    pub(crate) fn floor(&self) -> u64 {
+        self.floor.load(Ordering::Relaxed)
+    }
+
     /// True if replicating from `index` would block the compaction of a log that is far too long.
     pub(crate) fn is_below_floor(&self, index: u64) -> bool {
-        index < self.floor.load(Ordering::Relaxed)
+        index < self.floor()
     }
 
     /// True if `applied_index` differs from that of the last call.
