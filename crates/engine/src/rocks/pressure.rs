@@ -20,6 +20,9 @@ const UNFLUSHED_MEMTABLES: Range<f64> = 1.5..3.0;
 const FILLED_MAX: f64 = 0.75;
 /// The bytes that wait to be compacted, between which the pressure rises from 0 to 1 in a store with one level.
 const UNCOMPACTED_BYTES: Range<u64> = 16 << 30..60 << 30;
+/// The same for the Raft logs, which no store reaches. Their backlog slows no read, and the logs that are kept for a
+/// member that is down will be deleted, so it is better left uncompacted.
+const UNCOMPACTED_LOG_BYTES: Range<u64> = 1 << 50..1 << 51;
 /// RocksDB delays writes this far above the end of that.
 const DELAY_MARGIN_BYTES: u64 = 4 << 30;
 /// RocksDB expects that a byte which enters a level is compacted with ten others.
@@ -45,7 +48,8 @@ pub(super) fn level0_files(cf: Cf) -> (u64, Range<u64>) {
 fn uncompacted_bytes(cf: Cf, options: &EngineOptions, lower_levels: u64) -> Range<u64> {
     let level0_bytes = level0_files(cf).1.start.saturating_mul(options.memtable_bytes(cf) as u64);
     let usual = level0_bytes.saturating_mul(REWRITTEN_PER_LEVEL * lower_levels);
-    let Range { start, end } = UNCOMPACTED_BYTES;
+    let Range { start, end } =
+        if cf == Cf::Raft { UNCOMPACTED_LOG_BYTES } else { UNCOMPACTED_BYTES };
     scaled(start).saturating_add(usual)..scaled(end).saturating_add(usual.saturating_mul(2))
 }
 
@@ -114,6 +118,12 @@ mod tests {
             assert!(limits.end < delayed_from_bytes(Cf::Raw, &options));
             assert_eq!(uncompacted_bytes(Cf::Raw, &options, 0), UNCOMPACTED_BYTES);
         }
+    }
+
+    #[test]
+    fn a_terabyte_of_kept_logs_is_not_paced() {
+        let limits = uncompacted_bytes(Cf::Raft, &EngineOptions::default(), 0);
+        assert!(limits.start > REWRITTEN_PER_LEVEL << 40, "{limits:?}");
     }
 
     #[test]
