@@ -161,6 +161,9 @@ impl Registry {
             if let Some(parent) = parent.filter(|_| !mutant!("split-forgets-commits")) {
                 replica.history_state().inherit(parent.history_state());
             }
+            if let Some(parent) = parent.filter(|_| !mutant!("split-forgets-absence")) {
+                replica.retention().inherit(parent.retention());
+            }
             if !seed.keep_vote {
                 replica.leadership().recall_leader(seed.vote());
             }

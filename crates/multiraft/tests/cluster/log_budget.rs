@@ -8,6 +8,7 @@ use cribwork_multiraft::MultiRaft;
 use cribwork_types::StoreId;
 
 use crate::harness::{Cluster, RANGE, eventually, pass, stores};
+use crate::splits::{RIGHT, split};
 
 const MIB: u64 = 1 << 20;
 const SNAPSHOTS: &str = "cribwork_raft_snapshots_installed_total";
@@ -81,8 +82,8 @@ async fn the_logs_of_an_earlier_process_count() {
     assert_eq!(multi.log_bytes() / MIB, 6);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_follower_keeps_its_log_while_a_returned_member_may_be_catching_up() {
+/// A cluster to which a member has just returned after 36 s, and the store of the other follower.
+async fn one_returned() -> (Cluster, StoreId) {
     let (mut cluster, down, engine) = one_down(100 * MIB).await;
     for _ in 0..6 {
         write(&cluster, 1).await;
@@ -93,9 +94,29 @@ async fn a_follower_keeps_its_log_while_a_returned_member_may_be_catching_up() {
     drop(leader);
     cluster.boot(down, engine);
     cluster.put(RANGE, "key", "value").await;
+    (cluster, follower)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_keeps_its_log_while_a_returned_member_may_be_catching_up() {
+    let (cluster, follower) = one_returned().await;
     pass(Duration::from_secs(20)).await;
     let kept = || cluster.nodes[&follower].multi.log_bytes() / MIB;
     assert_eq!(kept(), 6, "as the next leader, the follower would have to send a snapshot");
+    pass(Duration::from_secs(90)).await;
+    assert!(eventually(|| kept() == 0).await, "the follower keeps its log for ever");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_also_keeps_the_log_of_a_range_that_is_split_off_meanwhile() {
+    let (cluster, follower) = one_returned().await;
+    split(&cluster, "m").await;
+    for _ in 0..8 {
+        cluster.put(RIGHT, "z", &"v".repeat(MIB as usize / 4)).await;
+    }
+    pass(Duration::from_secs(20)).await;
+    let kept = || cluster.nodes[&follower].multi.log_bytes() / MIB;
+    assert_eq!(kept(), 8, "the new range has forgotten the returned member");
     pass(Duration::from_secs(90)).await;
     assert!(eventually(|| kept() == 0).await, "the follower keeps its log for ever");
 }

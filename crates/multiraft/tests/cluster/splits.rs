@@ -13,7 +13,7 @@ pub fn new_range() -> NewRange {
     NewRange { id: RIGHT, replicas }
 }
 
-async fn split(cluster: &Cluster, at: &str) {
+pub async fn split(cluster: &Cluster, at: &str) {
     let leader = cluster.leader(RANGE).await;
     let token = leader.token().await.unwrap();
     let (left, right) = leader.split(&token, bound(at), new_range()).await.unwrap();

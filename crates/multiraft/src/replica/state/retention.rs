@@ -84,6 +84,11 @@ impl LogRetention {
         self.has_passed_absent.store(has_passed, Ordering::Relaxed);
     }
 
+    /// A member that is behind in `parent` reaches the split only later, and then needs this log from its start.
+    pub(crate) fn inherit(&self, parent: &Self) {
+        *self.absence.lock() = *parent.absence.lock();
+    }
+
     /// Notes whether the log is kept for an absent member. Returns true while one is absent, or may be catching up.
     pub(crate) fn observe_absence(&self, is_absent: bool, now: Duration) -> bool {
         let mut absence = self.absence.lock();
