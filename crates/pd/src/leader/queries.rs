@@ -28,13 +28,27 @@ const FIRST_HEARTBEAT_WITHIN: Duration = Duration::from_millis(1200);
 /// Pause between two checks for those heartbeats.
 const HEARTBEAT_POLL: Duration = Duration::from_millis(20);
 
-/// What the placement leader found by polling the stores. It affects status reports, but not scheduling.
+/// A store that lags in this many ranges is catching up. A few replicas may be stuck for reasons of their own.
+const CATCHING_UP_RANGES_MIN: usize = 8;
+
+/// What the placement leader found by polling the stores. It affects status reports, and delays leader balance.
 #[derive(Debug, Default)]
 pub struct PollFindings {
     /// Stores that send heartbeats, but do not respond at their advertised addresses.
     pub unreachable: BTreeSet<StoreId>,
     /// Voters that lag behind their leaders.
     pub lagging: BTreeSet<(RangeId, StoreId)>,
+}
+
+impl PollFindings {
+    pub(super) fn catching_up(&self) -> BTreeSet<StoreId> {
+        let mut counts = BTreeMap::<StoreId, usize>::new();
+        for (_, store) in &self.lagging {
+            *counts.entry(*store).or_default() += 1;
+        }
+        counts.retain(|_, count| *count >= CATCHING_UP_RANGES_MIN);
+        counts.into_keys().collect()
+    }
 }
 
 /// A range's entry in the directory, with its health.

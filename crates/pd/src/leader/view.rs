@@ -157,6 +157,7 @@ impl LeaderState {
         view.stores = self.stores.values().map(store_view).collect();
         view.absent_but_running =
             absences.into_keys().filter(|it| self.store_is_live(*it, now)).collect();
+        view.catching_up = self.findings.catching_up();
         view.operators = self.operators.iter().map(|running| running.operator).collect();
         view.recently_moved = self.recently_moved(now);
         view.differing =

@@ -44,6 +44,8 @@ pub struct IndexedView {
     pub suspects: BTreeSet<StoreId>,
     /// Stores that count as down because they keep restarting or have no space, but run at the moment.
     pub absent_but_running: BTreeSet<StoreId>,
+    /// Stores that are behind in many ranges. Leader balance gives them none, because they are busy with that.
+    pub catching_up: BTreeSet<StoreId>,
     /// The limits that [`PlacementPolicy`] has no fields for.
     pub extra: ExtraPolicy,
     pub(crate) ranges: Arc<RangeTable>,

@@ -36,7 +36,7 @@ pub const LEADER_BALANCE: &str = "leader-balance";
 
 /// As [`schedule`]. That visits every range, so it is skipped while its inputs are those with which it found nothing.
 pub(crate) fn schedule_if_changed(view: &mut IndexedView, policy: &BalancePolicy) -> Vec<Decision> {
-    let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
+    let eligible = view.stores.iter().filter(|store| ineligible(view, store, policy).is_none());
     let inputs = LeaderInputs {
         version: view.ranges.version(),
         stores: eligible.map(|store| store.id).collect(),

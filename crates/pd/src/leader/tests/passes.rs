@@ -9,6 +9,7 @@ use cribwork_types::{RangeDescriptor, RangeId, ReplicaId, ReplicaRole, StoreId, 
 use super::harness::TestNode;
 use crate::admin::placement_view;
 use crate::leader::plan::plan;
+use crate::leader::queries::PollFindings;
 use crate::leader::state::LeaderState;
 
 fn led(ranges: &[RangeDescriptor], term: u64) -> Vec<(RangeDescriptor, u64)> {
@@ -49,12 +50,22 @@ fn a_timestamp_does_not_need_the_lock_of_the_leaders_state() {
 
 /// The operators that start, if `meanwhile` happens while a pass plans transfers from store 1 to store 2.
 fn started(meanwhile: impl FnOnce(&TestNode, &[RangeDescriptor])) -> (usize, usize) {
+    started_with_lag(0, meanwhile)
+}
+
+/// As [`started`], while store 2 is behind in `lagging` ranges.
+fn started_with_lag(
+    lagging: usize,
+    meanwhile: impl FnOnce(&TestNode, &[RangeDescriptor]),
+) -> (usize, usize) {
     // On the paused clock, the node's own pass is not due again before the test ends.
     let node = TestNode::paused(16, 1);
     node.wait(node.driver.tso(1)).unwrap();
     node.heartbeat(2, true, &[]);
     node.heartbeat(1, true, &led(&node.plan.ranges, 1));
     assert_eq!(node.driver.operators(), []);
+    let lagging = node.plan.ranges[..lagging].iter().map(|it| (it.id, StoreId(2))).collect();
+    node.driver.set_findings(PollFindings { lagging, ..Default::default() }).unwrap();
     let planner = node.driver.planner().unwrap();
     node.driver.with_state(|state| state.is_planning = true).unwrap();
     let mut view = std::mem::take(&mut planner.lock().view);
@@ -90,6 +101,12 @@ fn an_operator_starts_only_if_what_it_was_planned_on_still_holds() {
         node.wait(node.driver.tso(1)).unwrap();
     });
     assert_eq!(reloaded, (8, 0));
+}
+
+#[test]
+fn a_store_gets_no_leaders_for_balance_while_it_catches_up() {
+    assert_eq!(started_with_lag(7, |_, _| {}), (8, 8));
+    assert_eq!(started_with_lag(8, |_, _| {}), (0, 0), "a store that is behind has got leaders");
 }
 
 #[test]

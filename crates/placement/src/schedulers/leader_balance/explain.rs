@@ -136,7 +136,7 @@ fn rejection(
     store: &StoreView,
     chosen: Option<Hop>,
 ) -> String {
-    if let Some(why) = ineligible(store, ledger.policy) {
+    if let Some(why) = ineligible(ledger.view, store, ledger.policy) {
         return why;
     }
     if let Some(why) = ledger.view.inconsistency(item.descriptor.id, store.id) {

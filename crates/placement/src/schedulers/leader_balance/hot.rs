@@ -60,7 +60,7 @@ pub(crate) fn schedule(view: &IndexedView, policy: &PlacementPolicy) -> Vec<Deci
 fn may_be_uneven(view: &IndexedView, policy: &BalancePolicy) -> bool {
     let total =
         view.ranges.all_totals().map(|(_, totals)| totals.load).fold(0, u64::saturating_add);
-    let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
+    let eligible = view.stores.iter().filter(|store| ineligible(view, store, policy).is_none());
     let loads: Vec<u64> = eligible.map(|store| view.ranges.totals(store.id).load).collect();
     let difference =
         loads.iter().max().zip(loads.iter().min()).map_or(0, |(most, least)| most - least);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cribwork_types::{RangeDescriptor, RangeId, StoreId, key};
+use cribwork_types::{RangeDescriptor, RangeId, StoreId, key, mutant};
 
 use crate::schedulers::heads;
 use crate::{BalancePolicy, IndexedView, Operator, RangeView, StoreState, StoreView};
@@ -76,7 +76,7 @@ pub(super) struct LeaderLedger<'a> {
 
 impl<'a> LeaderLedger<'a> {
     pub(super) fn new(view: &'a IndexedView, policy: &'a BalancePolicy) -> Self {
-        let eligible = view.stores.iter().filter(|store| ineligible(store, policy).is_none());
+        let eligible = view.stores.iter().filter(|store| ineligible(view, store, policy).is_none());
         let stores: Vec<StoreId> =
             eligible.map(|store| store.id).collect::<BTreeSet<_>>().into_iter().collect();
         let count = stores.len();
@@ -214,14 +214,19 @@ impl<'a> LeaderLedger<'a> {
 }
 
 /// Why a store is not eligible for leaders, if so.
-pub(super) fn ineligible(store: &StoreView, policy: &BalancePolicy) -> Option<String> {
+pub(super) fn ineligible(
+    view: &IndexedView,
+    store: &StoreView,
+    policy: &BalancePolicy,
+) -> Option<String> {
     if store.state != StoreState::Up {
         return Some(format!("is {}", store.state.name()));
     }
     if store.heartbeat_age_ms > policy.heartbeat_age_max_ms {
         return Some(format!("sent no heartbeat for {} ms", store.heartbeat_age_ms));
     }
-    store.disk_problem().map(str::to_owned)
+    let is_behind = view.catching_up.contains(&store.id) && !mutant!("leaders-before-catch-up");
+    store.disk_problem().or(is_behind.then_some("is catching up")).map(str::to_owned)
 }
 
 fn tag(descriptor: &RangeDescriptor) -> Option<[u8; 4]> {

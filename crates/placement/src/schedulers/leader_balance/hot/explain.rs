@@ -56,7 +56,7 @@ fn candidates(
     let (_, allowed) = ledger.load_spread();
     let busy = item.leader_store.map_or(0, load);
     let reject = |store: &StoreView| {
-        if let Some(why) = ineligible(store, ledger.policy) {
+        if let Some(why) = ineligible(ledger.view, store, ledger.policy) {
             why
         } else if let Some(why) = ledger.view.inconsistency(item.descriptor.id, store.id) {
             why.to_owned()
