@@ -103,6 +103,7 @@ impl Compaction {
         let (mut deletions, mut unchecked) = (BTreeMap::new(), Unchecked::default());
         // Whether the logs may hold garbage, and when they were last compacted.
         let (mut logs_due, mut logs_at) = (false, None::<Duration>);
+        let mut is_rewriting_paused = false;
         loop {
             self.runtime.sleep(if self.is_short_of_space() { FULL_PERIOD } else { PERIOD }).await;
             let is_full = self.is_full();
@@ -128,7 +129,7 @@ impl Compaction {
             self.repeat(|| self.rewrite_old_file()).await;
             self.repeat(|| self.engine.maintain_blob_files(is_full)).await;
             if let Some(encryption) = self.engine.encryption() {
-                self.maintain_encryption(&*encryption).await;
+                self.maintain_encryption(&*encryption, &mut is_rewriting_paused).await;
             }
             let interval = if is_full { FULL_LOGS_INTERVAL_MIN } else { LOGS_INTERVAL_MIN };
             if logs_due && logs_at.is_none_or(|at| self.runtime.now() >= at + interval) {
@@ -193,12 +194,23 @@ impl Compaction {
 
     /// False if a rewrite would add to a shortage of space or a backlog of compactions.
     fn may_rewrite(&self) -> bool {
-        let space = self.engine.disk_space();
-        space.available_bytes >= REWRITE_SPACE_MIN.min(space.capacity_bytes / 10)
-            && self.engine.write_pressure() <= 0.0
+        self.has_space_to_rewrite() && self.engine.write_pressure() <= 0.0
     }
 
-    async fn maintain_encryption(&self, encryption: &dyn Encryption) {
+    fn has_space_to_rewrite(&self) -> bool {
+        let space = self.engine.disk_space();
+        space.available_bytes >= REWRITE_SPACE_MIN.min(space.capacity_bytes / 10)
+    }
+
+    /// `is_paused` remembers that the rewriting waits for space, so that this is logged once.
+    async fn maintain_encryption(&self, encryption: &dyn Encryption, is_paused: &mut bool) {
+        let is_rewriting = encryption.status().is_some_and(|it| it.is_rewriting);
+        let was_paused = std::mem::replace(is_paused, is_rewriting && !self.has_space_to_rewrite());
+        if *is_paused && !was_paused {
+            tracing::warn!(
+                "files keep their old keys, or stay plain, until the disk has more space"
+            );
+        }
         if let Err(error) = encryption.rotate_if_due(self.runtime.wall_ms(), self.data_key_lifetime)
         {
             tracing::warn!(%error, "cannot rotate the data key");
