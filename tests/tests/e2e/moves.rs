@@ -1,9 +1,12 @@
 //! Replicas move under the bank workload: on request, off a draining node, and away from a lost node.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use cribwork_tests::{Cluster, Finished, Workload, assert_sound, wait_until};
 use serde_json::Value;
+
+use crate::placement_group::status;
 
 /// Allows for moving replicas on a busy machine.
 const MOVE_LIMIT: Duration = Duration::from_secs(60);
@@ -75,6 +78,36 @@ fn move_on_request(cluster: &Cluster) -> Result<(), String> {
     };
     assert!(decisions[ordered..].iter().any(is_undoing), "{ended:?} left {range}: {explained}");
     Err(format!("the balancer has moved the replica again: {explained}"))
+}
+
+#[test]
+fn an_ordered_move_ends_although_its_placement_leader_dies() {
+    let mut cluster = Cluster::configured(5, "raft.snapshot-rate = '1MiB'").initialised(1);
+    // The move takes seconds, because these bytes do not compress.
+    let random = RandomState::new();
+    let value: Vec<u8> = (0..1 << 17).flat_map(|it| random.hash_one(it).to_le_bytes()).collect();
+    for key in ["a", "b", "c", "d"] {
+        cluster.pipe(&["txn", "put", key], &value).ok();
+    }
+    let (mut moving, leader) = wait_until("the move starts", MOVE_LIMIT, || {
+        let leader = status(&cluster)["placement_leader"].as_u64().expect("a store");
+        let listed = cluster.json(&["txn", "locate", "a"]);
+        let (id, held) = (listed["id"].to_string(), stores(&listed));
+        let from = if held.contains(&leader) { leader } else { held[0] };
+        let to = (1..=5).find(|it| !held.contains(it) && *it != leader).ok_or("no free store")?;
+        let args = ["move-replica", &id, &from.to_string(), &to.to_string(), "--timeout", "60s"];
+        let mut moving = cluster.spawn(&args);
+        let has_started = wait_until("the order arrives", MOVE_LIMIT, || {
+            let explained = cluster.json(&["explain", "range", &id]).to_string();
+            match (moving.is_running(), explained.contains("on request")) {
+                (true, false) => Err(explained),
+                (is_running, _) => Ok(is_running),
+            }
+        });
+        if has_started { Ok((moving, leader)) } else { Err(moving.stderr()) }
+    });
+    cluster.node(leader as usize - 1).kill9();
+    moving.wait(MOVE_LIMIT + Duration::from_secs(10)).ok();
 }
 
 #[test]

@@ -19,6 +19,9 @@ const REPEAT_HINT: &str = "run the same command again to keep waiting, or see `c
 const MERGE_HINT: &str =
     "check `cribwork ranges`, or run `cribwork explain range` on the right-hand range";
 
+/// How a placement leader of any release says that it does not know an order. Orders are not replicated.
+const ORDER_UNKNOWN: &str = "its operator no longer exists";
+
 /// Interval between progress polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -58,8 +61,17 @@ pub(crate) async fn replica(
 ) -> Result<(), Failure> {
     let admin = &context.admin();
     let ids = (RangeId(range), StoreId(from), StoreId(to));
-    poll_until_done(context, REPEAT_HINT, |watch| admin.move_replica(ids.0, ids.1, ids.2, watch))
-        .await?;
+    let ask = |watch| admin.move_replica(ids.0, ids.1, ids.2, watch);
+    let poll = async |watch| match ask(watch).await {
+        // A new placement leader refuses the order until it has heard from the stores, and repaired a partial move.
+        Err(error) if error.to_string().contains(ORDER_UNKNOWN) => {
+            let waiting =
+                |why: ClientError| Progress { text: why.to_string(), ..Progress::default() };
+            Ok(ask(false).await.unwrap_or_else(waiting))
+        }
+        polled => polled,
+    };
+    poll_until_done(context, REPEAT_HINT, &poll).await?;
     print_fields(context.global.output, &Moved { range, from, to })
 }
 
