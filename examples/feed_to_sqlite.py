@@ -36,7 +36,7 @@ class HistoryLost(Exception):
     """The copy must start over from a snapshot."""
 
 
-def lines(command: Sequence[str]) -> Generator[Line, None, None]:
+def lines(command: Sequence[str]) -> Generator[Line]:
     """Run a `cribwork` command and yield its JSON lines. Exit with its error, unless that is lost history."""
     with (
         tempfile.TemporaryFile("w+") as stderr,

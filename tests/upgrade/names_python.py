@@ -35,7 +35,7 @@ def signature(function: Any, has_self: bool = False) -> str:
         if default is not parameter.empty:
             try:
                 ast.literal_eval(repr(default))
-            except (SyntaxError, ValueError):
+            except SyntaxError, ValueError:
                 default = ...
         parameters.append(parameter.replace(annotation=parameter.empty, default=default))
     return str(inspect.Signature(parameters))

@@ -39,7 +39,9 @@ class Members:
         self.running[index].stop(signal.SIGKILL)
 
     def wait_until_healthy(self) -> None:
-        wait_for("etcd to be healthy", lambda: all(map(_is_healthy, self.running.values(), self._listening)))
+        wait_for(
+            "etcd to be healthy", lambda: all(map(_is_healthy, self.running.values(), self._listening, strict=False))
+        )
 
     def client_addresses(self) -> Sequence[str]:
         return self._advertised[:MEMBERS]

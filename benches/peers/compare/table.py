@@ -20,7 +20,7 @@ def render(results: Iterable[tuple[Case, Runs]]) -> str:
     rows = [HEADER, *(row for case, runs in results for row in _rows(case, runs))]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     rows.insert(1, tuple("-" * width for width in widths))
-    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths))} |" for row in rows)
+    return "\n".join(f"| {' | '.join(map(str.ljust, row, widths, strict=True))} |" for row in rows)
 
 
 def _rows(case: Case, runs: Runs) -> list[tuple[str, ...]]:

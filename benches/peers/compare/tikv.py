@@ -112,7 +112,7 @@ class Servers:
                 connection.request("POST" if body else "GET", f"/pd/api/v1/{path}", json.dumps(body) if body else None)
                 response = connection.getresponse()
                 return json.load(response) if response.status == http.client.OK else None
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 return None
 
 

@@ -102,7 +102,7 @@ def is_served(port: Endpoints) -> bool:
             try:
                 connection.request("POST", "/v3/kv/range", '{"key": "YQ=="}')
                 outcomes.add(connection.getresponse().status == 200)
-            except (ssl.SSLError, ConnectionError):
+            except ssl.SSLError, ConnectionError:
                 outcomes.add(False)
     (outcome,) = outcomes
     return outcome

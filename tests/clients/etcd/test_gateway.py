@@ -63,7 +63,7 @@ def post(server: Endpoints, route: str, body: str) -> tuple[int, Any]:
     return status, without_headers(text)
 
 
-def connect(server: Endpoints, route: str, **options: Any) -> "closing[websocket.WebSocket]":
+def connect(server: Endpoints, route: str, **options: Any) -> closing[websocket.WebSocket]:
     return closing(websocket.create_connection(f"ws://{server.addresses[0]}/v3/{route}", PATIENCE, **options))
 
 

@@ -147,7 +147,7 @@ def test_the_last_node_answers_from_its_own_replica(tmp_path: Path) -> None:
         def is_leaderless() -> bool:
             try:
                 return bool(gateway.call("maintenance/status").get("errors") == ["etcdserver: no leader"])
-            except (OSError, GatewayError):
+            except OSError, GatewayError:
                 return False
 
         for restarts in (False, True):

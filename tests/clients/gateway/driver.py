@@ -80,7 +80,7 @@ class Driver:
             value = self._block(work, cancel) if self._is_blocking else asyncio.run(asyncio.wait_for(work, cancel))
         except cribwork.Error as error:
             return {"kind": KINDS.get(type(error), "error"), "message": str(error)}
-        except (Cancelled, TimeoutError):
+        except Cancelled, TimeoutError:
             return {"kind": "cancelled"}
         return {"kind": "ok", "value": value}
 

@@ -140,7 +140,7 @@ def generator_function(tx: Transaction, p: bytes) -> Iterator[None]:
 UNFINISHED: dict[str, Callable[[Any, bytes], object]] = {
     "a generator function": generator_function,
     "a generator expression": lambda tx, p: (tx.put(p, row) for row in ROWS),
-    "a map of a method": lambda tx, p: map(tx.put, [p], ROWS),
+    "a map of a method": lambda tx, p: map(tx.put, [p], ROWS, strict=False),
     "a map of a lambda": lambda tx, p: map(lambda row: tx.put(p, row), ROWS),
 }
 

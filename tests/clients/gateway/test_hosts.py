@@ -27,11 +27,9 @@ PROGRAMS = [
     "a_signal_handler_closes_the_client",
 ]
 VERSIONS = {"newest": {}, "oldest": OLDEST}
-# The oldest grpcio does not always stop between such forks, as the reference says.
-CASES = [case for case in product(PROGRAMS, VERSIONS) if case != ("forks_in_two_threads", "oldest")]
 
 
-@pytest.mark.parametrize(("program", "versions"), CASES)
+@pytest.mark.parametrize(("program", "versions"), list(product(PROGRAMS, VERSIONS)))
 def test_it_works_and_prints_nothing(program: str, versions: str, shared: Cluster, p: bytes, tmp_path: Path) -> None:
     command = [sys.executable, str(HOSTS), program, shared.addresses[1], p.decode()]
     assert run(command, tmp_path / "program.log", VERSIONS[versions]) == ""
@@ -39,4 +37,4 @@ def test_it_works_and_prints_nothing(program: str, versions: str, shared: Cluste
 
 def test_the_oldest_versions_are_those_that_the_package_allows(tmp_path: Path) -> None:
     program = "import grpc, google.protobuf as protobuf; print(grpc.__version__, protobuf.__version__)"
-    assert run([sys.executable, "-c", program], tmp_path / "program.log", OLDEST).split() == ["1.62.0", "4.25.0"]
+    assert run([sys.executable, "-c", program], tmp_path / "program.log", OLDEST).split() == ["1.84.0", "5.29.0"]

@@ -100,7 +100,7 @@ class Form:
         db = (Client if self.is_blocking else AsyncClient)(self._address, timeout=PATIENCE)
         tell = without_loop if self.is_blocking else asyncio.run
         with interrupted(line, visit) as visits:
-            tell(story(db))  # type: ignore[arg-type]
+            tell(story(db))
         without_loop(result_of(db.close()))
         return visits
 

@@ -137,7 +137,7 @@ class Cluster:
         self.nodes[store].check_running()
         try:
             return self.page(store, probe)[0] == 200
-        except (OSError, http.client.IncompleteRead):
+        except OSError, http.client.IncompleteRead:
             return False
 
 

@@ -39,7 +39,7 @@ class Endpoints:
         """The URLs, separated by commas."""
         return ",".join(f"{'https' if self.certs else 'http'}://{address}" for address in self.addresses)
 
-    def as_user(self, user: str | None) -> "Endpoints":
+    def as_user(self, user: str | None) -> Endpoints:
         """Return the same endpoints with the certificate of another user, or with none."""
         return replace(self, user=user)
 
@@ -101,7 +101,7 @@ class Gateway:
         """Make a unary call, such as `call("kv/range", key=encode("a"))`."""
         return self.request("POST", f"/v3/{path}", json.dumps(fields).encode())
 
-    def log_in(self, name: str, password: str) -> "Gateway":
+    def log_in(self, name: str, password: str) -> Gateway:
         """Return a client that sends this user's token."""
         token = self.call("auth/authenticate", name=name, password=password)["token"]
         return Gateway(self._endpoints, self._timeout, token)
@@ -120,7 +120,7 @@ class Gateway:
     def is_healthy(self) -> bool:
         try:
             return bool(self.request("GET", "/health")["health"] == "true")
-        except (OSError, http.client.HTTPException, GatewayError):
+        except OSError, http.client.HTTPException, GatewayError:
             return False
 
 
@@ -206,7 +206,7 @@ class EtcdCluster(Cluster):
             nonlocal named
             try:
                 named = {int(Gateway(self.etcd(store)).call("maintenance/status").get("leader", 0)) for store in asked}
-            except (OSError, GatewayError):
+            except OSError, GatewayError:
                 return False
             return len(named) == 1 and named <= set(asked)
 

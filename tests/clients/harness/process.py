@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Self
@@ -21,6 +22,11 @@ def java(*arguments: str) -> list[str | Path]:
     classpath = f"{installed('classes')}:{installed('jars')}/*"
     # The programs are too short to gain from the optimising compiler.
     return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classpath, *arguments]
+
+
+def python_for(package: str) -> str:
+    """Return the interpreter that has one of TiKV's Python packages. `tikv_client` needs an older one than ours."""
+    return str(installed("venv-tikv-client/bin/python")) if package == "tikv_client" else sys.executable
 
 
 def environment() -> dict[str, str]:

@@ -20,7 +20,7 @@ class Sickly(Cluster):
     def settings(self, store: int) -> dict[str, str]:
         library = self.directory / "sick_node.so"
         if not library.exists():
-            subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", library, SOURCE, "-ldl"], check=True)
+            subprocess.run(["cc", "-std=gnu23", "-shared", "-fPIC", "-O2", "-o", library, SOURCE, "-ldl"], check=True)
         self._control(store).write_bytes(WELL)
         return super().settings(store) | {
             "LD_PRELOAD": str(library),

@@ -34,7 +34,7 @@ def cpu_seconds(pids: Sequence[int]) -> float:
         children = _children(pids)
         try:
             ticks = sum(map(_ticks, [*pids, *children]))
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
         # A child that exited meanwhile may have been counted twice.
         if _children(pids) == children:

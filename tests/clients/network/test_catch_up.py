@@ -59,7 +59,7 @@ def etcd(directory: Path, missed: int, megabits: int) -> tuple[float, float]:
     def has_caught_up() -> bool:
         try:
             return gateways[follower].get("last", serializable=True) is not None
-        except (OSError, GatewayError):
+        except OSError, GatewayError:
             return False
 
     with ExitStack() as stack:

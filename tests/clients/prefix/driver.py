@@ -15,13 +15,12 @@ for an absent value. Rows are keys and values in turn.
 """
 
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Self
 
 from harness.cluster import Cluster
-from harness.process import environment, installed, java, tail
+from harness.process import environment, installed, java, python_for, tail
 
 ABSENT = "-"
 
@@ -41,7 +40,11 @@ class Client(NamedTuple):
 
 
 def clients(cluster: Cluster) -> list[Client]:
-    python, at = [sys.executable, str(Path(__file__).with_name("python_driver.py"))], cluster.endpoints
+    at = cluster.endpoints
+
+    def python(package: str) -> list[str | Path]:
+        return [python_for(package), Path(__file__).with_name("python_driver.py"), package, at]
+
     everything = _BASIC | _ATOMIC | _SPANS | _TXN | {"txn_reverse_scan"}
     return [
         *(
@@ -49,8 +52,8 @@ def clients(cluster: Cluster) -> list[Client]:
             for name in ("go-2026", "go-v207")
         ),
         Client("java", java("Driver", at), _BASIC | _ATOMIC | _TXN),
-        Client("tikv_client", [*python, "tikv_client", at], _BASIC | _TXN, skips_stale_regions=True),
-        Client("tikv_python", [*python, "tikv_python", at], _BASIC | _ATOMIC | _SPANS),
+        Client("tikv_client", python("tikv_client"), _BASIC | _TXN, skips_stale_regions=True),
+        Client("tikv_python", python("tikv_python"), _BASIC | _ATOMIC | _SPANS),
     ]
 
 

@@ -1,13 +1,13 @@
-"""The driver (see driver.py) of both Python packages. Arguments: the package and the endpoints."""
+"""The driver (see driver.py) of both Python packages. Arguments: the package and the endpoints.
+
+Each package has its own interpreter, so only the one in use is imported.
+"""
 
 import asyncio
 import os
 import sys
 from collections.abc import Callable, Iterable
 from typing import Any
-
-import tikv
-import tikv_client
 
 ABSENT = b"-"
 ROWS_MAX = 1000
@@ -24,6 +24,8 @@ def flat(rows: Iterable[tuple[bytes, bytes]]) -> list[bytes]:
 
 
 def connect_tikv_python(endpoints: list[str]) -> Calls:
+    import tikv
+
     raw = tikv.RawClient(endpoints, atomic=True)
 
     def delete_range(start: bytes, end: bytes) -> None:
@@ -52,6 +54,8 @@ def connect_tikv_python(endpoints: list[str]) -> Calls:
 
 
 def connect_tikv_client(endpoints: list[str]) -> Calls:
+    import tikv_client
+
     raw, transactions = tikv_client.RawClient.connect(endpoints), tikv_client.TransactionClient.connect(endpoints)
 
     def commit(*words: bytes) -> None:

@@ -61,7 +61,7 @@ class Writer(Activity):
         begun = time.monotonic()
         try:
             return self._increment(name)
-        except (ConnectionError, HTTPException):
+        except ConnectionError, HTTPException:
             # If a request times out while its handler writes the answer, the API server closes the connection.
             if time.monotonic() - begun < REQUEST_SECONDS:
                 raise

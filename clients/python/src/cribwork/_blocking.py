@@ -2,7 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, Concatenate, NoReturn, Self, overload
 
 from . import coordinator_pb2 as pb
 from ._changes import Changes, Log, Ttl, Value
@@ -20,10 +20,6 @@ from ._tls import Tls
 from ._transaction import AsyncTransaction, LogEntry
 from .errors import Closed
 from .keys import Element, Key, Span
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
-Parameters = ParamSpec("Parameters")
 
 
 class _Rows:
@@ -44,7 +40,7 @@ class _Rows:
 
 
 class _Events:
-    def __init__(self, feed: "Feed") -> None:
+    def __init__(self, feed: Feed) -> None:
         self._feed = feed
 
     def __iter__(self) -> Self:
@@ -278,12 +274,12 @@ class Client:
         self._inner = _Core(endpoints, keyspace=keyspace, tls=tls, timeout=timeout, no_proxy=no_proxy)
 
     @overload
-    def run(
+    def run[*Arguments, T](
         self, function: Callable[[Transaction, *Arguments], T], *arguments: *Arguments, timeout: float | None = None
     ) -> T: ...
 
     @overload
-    def run(
+    def run[**Parameters, T](
         self,
         function: Callable[Concatenate[Transaction, Parameters], T],
         *arguments: Parameters.args,
@@ -291,7 +287,7 @@ class Client:
     ) -> T: ...
 
     # mypy cannot match variadic arguments with an implementation that also takes keywords.
-    def run(  # type: ignore[misc]
+    def run[T](  # type: ignore[misc]
         self, function: Callable[..., T], *arguments: Any, timeout: float | None = None, **keywords: Any
     ) -> T:
         """Call `function(transaction, *arguments, **keywords)`, commit its changes, and return its result.

@@ -1,7 +1,7 @@
 """The asynchronous client. The blocking client wraps it, with another runtime."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, ClassVar, Concatenate, Self, overload
 
 from . import coordinator_pb2 as pb
 from ._caller import Caller
@@ -22,10 +22,6 @@ from ._tls import Tls
 from ._transaction import AsyncTransaction
 from .errors import Error, OutcomeUnknown
 from .keys import Key, Span
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
-Parameters = ParamSpec("Parameters")
 
 DEFAULT_ENDPOINT = "127.0.0.1:20160"
 DEFAULT_TIMEOUT = 30.0
@@ -56,7 +52,7 @@ class AsyncClient:
         self._knows_keyspace = not keyspace
 
     @overload
-    async def run(
+    async def run[*Arguments, T](
         self,
         function: Callable[[AsyncTransaction, *Arguments], Awaitable[T]],
         *arguments: *Arguments,
@@ -64,7 +60,7 @@ class AsyncClient:
     ) -> T: ...
 
     @overload
-    async def run(
+    async def run[*Arguments, T](
         self,
         function: Callable[[AsyncTransaction, *Arguments], T],
         *arguments: *Arguments,
@@ -72,7 +68,7 @@ class AsyncClient:
     ) -> T: ...
 
     @overload
-    async def run(
+    async def run[**Parameters, T](
         self,
         function: Callable[Concatenate[AsyncTransaction, Parameters], Awaitable[T]],
         *arguments: Parameters.args,
@@ -80,7 +76,7 @@ class AsyncClient:
     ) -> T: ...
 
     @overload
-    async def run(
+    async def run[**Parameters, T](
         self,
         function: Callable[Concatenate[AsyncTransaction, Parameters], T],
         *arguments: Parameters.args,

@@ -159,7 +159,7 @@ class Connection:
                 _threads.post(cancel)
             self._end(outcome)
 
-    def stream(self, method: str, request: bytes) -> Generator[bytes | Failure, None, None]:
+    def stream(self, method: str, request: bytes) -> Generator[bytes | Failure]:
         """Yield the messages of a streaming call, and then why it has ended. Closing the connection ends it."""
         try:
             if refusal := self._refusal():

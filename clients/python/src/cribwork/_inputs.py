@@ -140,7 +140,7 @@ def _progress(iterator: Any) -> object:
     if issubclass(kind, io.IOBase):
         try:
             return iterator.tell() if not iterator.closed and iterator.readable() else "not readable"
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return _UNKNOWN
     if kind.__module__ in ("csv", "_csv"):
         return iterator.line_num
@@ -156,5 +156,5 @@ def _is_its_own_iterator(value: Any) -> bool:
     except ValueError:
         # The first run has closed the file.
         return True
-    except (TypeError, RuntimeError):
+    except TypeError, RuntimeError:
         return False

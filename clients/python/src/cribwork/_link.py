@@ -33,7 +33,7 @@ class Probe(NamedTuple):
 
 
 class Link:
-    def __init__(self, connection: Connection, previous: "Link | None") -> None:
+    def __init__(self, connection: Connection, previous: Link | None) -> None:
         self.connection = connection
         self.failed_at: float = previous.failed_at if previous else -math.inf
         """When a connection to this endpoint last failed."""

@@ -5,13 +5,9 @@ count of items taken. It builds the next page without a side effect, and moves t
 """
 
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
-Result = TypeVar("Result")
 
 
-class Page(Generic[T]):
+class Page[T]:
     def __init__(self, items: Sequence[T]) -> None:
         self.items = items
         self.taken = 0
@@ -20,7 +16,7 @@ class Page(Generic[T]):
     def has_more(self) -> bool:
         return self.taken < len(self.items)
 
-    def take(self, convert: Callable[[T], Result]) -> Result:
+    def take[Result](self, convert: Callable[[T], Result]) -> Result:
         """Return what `convert` makes of the next item. After an exception, that item is still the next.
 
         Each function between this one and the user's code must return the result in the statement that gets it.

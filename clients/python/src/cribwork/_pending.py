@@ -6,12 +6,9 @@ operations on lists, sets and dictionaries, which are atomic.
 """
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Pending(Generic[T]):
+class Pending[T]:
     def __init__(self) -> None:
         self._results: list[T] = []
         self._callbacks: set[Callable[[], object]] = set()

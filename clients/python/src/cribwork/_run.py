@@ -5,7 +5,7 @@ import inspect
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from types import FunctionType, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from ._caller import Caller
 from ._inputs import Inputs
@@ -14,8 +14,6 @@ from ._timing import Backoff, Deadline
 from ._transaction import AsyncTransaction, Turn
 from ._wait import Waiting, is_only_waiting, wait_for_change
 from .errors import Error, InvalidRequest, TooOld
-
-T = TypeVar("T")
 
 CONFLICT_PAUSE_SECONDS = (0.002, 0.1)
 # A function that was woken and then loses a conflict is likely one of many workers that want the same job. It first
@@ -52,10 +50,7 @@ class WatchedTransaction(AsyncTransaction):
         return result
 
 
-Run = TypeVar("Run", bound=AsyncTransaction)
-
-
-async def run(
+async def run[Run: AsyncTransaction, T](
     caller: Caller, kind: type[Run], function: Callable[[Run], Awaitable[T]], inputs: Inputs, timeout: float | None
 ) -> T:
     """A timeout covers everything. Without one, the client's timeout covers the runs between two waits."""

@@ -10,14 +10,12 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from . import _gevent, _threads
 from ._connection import Connection, Request
 from ._failure import Failure
 from ._pending import Pending
-
-T = TypeVar("T")
 
 # Timers refuse very long times. Callers that may wait for longer do so in a loop.
 WAIT_SECONDS_MAX = 3600.0
@@ -123,7 +121,7 @@ class Blocking(Runtime):
         return connection.call(request)
 
 
-def finish(work: Coroutine[Any, Any, T]) -> T:
+def finish[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that uses the runtime `Blocking`."""
     try:
         work.send(None)

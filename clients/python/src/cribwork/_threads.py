@@ -12,19 +12,15 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from . import _gevent
 
-T = TypeVar("T")
-
 _NAME_PREFIX = "cribwork-"
-_REFUSES_LATE_THREADS = (3, 12, 0) <= sys.version_info[:3] < (3, 12, 3)
 
 
 def are_available() -> bool:
     """Return False if the program is so near its exit that Python runs no further thread."""
-    return not sys.is_finalizing() and not (_REFUSES_LATE_THREADS and not threading.main_thread().is_alive())
+    return not sys.is_finalizing()
 
 
 def start(name: str, work: Callable[[], object]) -> None:
@@ -52,7 +48,7 @@ class _Worker:
         start(name, partial(_work, self.jobs, weakref.ref(self, self.jobs.put)))
 
 
-def _work(jobs: "queue.SimpleQueue[Callable[[], object]]", last: object) -> None:
+def _work(jobs: queue.SimpleQueue[Callable[[], object]], last: object) -> None:
     while (job := jobs.get()) is not last:
         job()
         # The job refers to a connection, which must not outlive its client.
@@ -64,7 +60,7 @@ _for_run: list[_Worker] = []
 _for_post: list[_Worker] = []
 
 
-def run(work: Callable[[], T]) -> T:
+def run[T](work: Callable[[], T]) -> T:
     """Return the result of some work, which goes on if the main thread is interrupted."""
     if not _must_hand_over():
         return work()

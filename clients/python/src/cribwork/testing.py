@@ -67,7 +67,7 @@ class Node:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _wait_until_ready(self, process: "subprocess.Popen[bytes]") -> str:
+    def _wait_until_ready(self, process: subprocess.Popen[bytes]) -> str:
         end = time.monotonic() + _START_SECONDS
         while not (ready := _READY.search(self.log())):
             if process.poll() is not None or time.monotonic() > end:
