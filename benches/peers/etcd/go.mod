@@ -1,7 +1,7 @@
 // Pins the current etcd for the comparison: `go build go.etcd.io/etcd/server/v3` builds its unmodified server.
 module cribwork/benches/peers/etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

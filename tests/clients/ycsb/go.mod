@@ -1,6 +1,6 @@
 module cribwork/tests/clients/ycsb
 
-go 1.25
+go 1.27.0
 
 require (
 	github.com/magiconair/properties v1.8.0
