@@ -85,7 +85,7 @@ export function Chart({
   format: Format;
 }): JSX.Element {
   const [box, width] = useWidth();
-  const plot = useRef<uPlot>();
+  const plot = useRef<uPlot>(null);
   const theme = useContext(ThemeContext);
   const [cursor, setCursor] = useState<number | null>(null);
   useEffect(() => {
@@ -94,7 +94,7 @@ export function Chart({
     plot.current = created;
     return () => {
       created.destroy();
-      plot.current = undefined;
+      plot.current = null;
     };
   }, [box, width, lines.length, format, theme]);
   useEffect(
