@@ -34,7 +34,7 @@ fn compiler_of(source: &str) -> cc::Build {
     let mut compiler = cc::Build::new();
     compiler
         .cpp(true)
-        .std("c++20")
+        .std("c++23")
         .opt_level(3)
         .define("NDEBUG", None)
         .define("ROCKSDB_PLATFORM_POSIX", None)

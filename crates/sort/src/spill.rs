@@ -78,7 +78,7 @@ impl Spill {
     pub(crate) fn append(&mut self, records: &[Record]) -> io::Result<Chunk> {
         let mut plain = Vec::new();
         records.iter().for_each(|it| it.encode(&mut plain));
-        let stored = lz4_flex::compress_prepend_size(&plain);
+        let stored = lz4_flex::block::compress_prepend_size(&plain);
         self.write(&stored)?;
         let offset = self.size;
         self.size += stored.len() as u64;
@@ -119,8 +119,9 @@ impl Spill {
         if XxHash3_128::oneshot(&stored) as u64 != chunk.hash {
             return Err(io::Error::other("a temporary file does not hold what was written"));
         }
-        let mut plain =
-            Bytes::from(lz4_flex::decompress_size_prepended(&stored).map_err(io::Error::other)?);
+        let mut plain = Bytes::from(
+            lz4_flex::block::decompress_size_prepended(&stored).map_err(io::Error::other)?,
+        );
         Ok(std::iter::from_fn(|| plain.has_remaining().then(|| Record::decode(&mut plain)))
             .collect())
     }

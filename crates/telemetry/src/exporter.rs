@@ -82,6 +82,7 @@ impl Drop for TraceExporter {
 /// A client that connects only to `endpoint`.
 fn http_client(endpoint: &Endpoint) -> io::Result<reqwest::Client> {
     // This fails only if a provider is installed already.
+    #[expect(deprecated, reason = "decision 0135")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let builder =
         reqwest::Client::builder().timeout(EXPORT_TIMEOUT).no_proxy().redirect(Policy::none());

@@ -15,6 +15,7 @@ use crate::{ANONYMOUS, CertificateInfo, NODE, TlsError, check_user_name};
 /// Size limit of a file. A system's whole trust store has a fifth of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+#[expect(deprecated, reason = "decision 0135")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -26,12 +26,11 @@ pub const fn encoded_len(len: usize) -> usize {
 /// Appends `enc(key)` to `out`.
 pub fn encode_into(key: &[u8], out: &mut Vec<u8>) {
     out.reserve(encoded_len(key.len()));
-    let mut groups = key.chunks_exact(GROUP);
-    for group in &mut groups {
+    let (groups, last) = key.as_chunks::<GROUP>();
+    for group in groups {
         out.extend_from_slice(group);
         out.push(MARKER);
     }
-    let last = groups.remainder();
     out.extend_from_slice(last);
     let padding = GROUP - last.len();
     out.resize(out.len() + padding, 0);
@@ -95,7 +94,7 @@ fn lowest_marker(data: &[u8]) -> u8 {
 
 /// The length of the encoding at the front of `bytes`, if there is one.
 fn prefix_len(bytes: &[u8]) -> Option<usize> {
-    let mut groups = bytes.chunks_exact(CODED_GROUP).enumerate();
+    let mut groups = bytes.as_chunks::<CODED_GROUP>().0.iter().enumerate();
     let (index, last) = groups.find(|(_, group)| group[GROUP] != MARKER)?;
     (last[GROUP] >= lowest_marker(&last[..GROUP])).then_some((index + 1) * CODED_GROUP)
 }

@@ -89,7 +89,7 @@ impl Copier<'_> {
             }
             self.job.rate_limit.consume(rows.iter().map(Row::bytes).sum()).await;
         }
-        Ok(Some(part).filter(|_| found == file.digest))
+        Ok((found == file.digest).then_some(part))
     }
 
     /// Copies one span into files, and returns parts that tile it.

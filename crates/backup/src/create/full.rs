@@ -66,7 +66,7 @@ impl Job<'_> {
         reason: FullReason,
     ) -> Result<Backup, BackupError> {
         // The hold lasts until the chain's cursor has taken over. The run's own cursor may be refused or deleted.
-        let hold = Some(hold).filter(|_| !mutant!("backup-without-hold"));
+        let hold = (!mutant!("backup-without-hold")).then_some(hold);
         let holds = Holds::new(&*self.namespaces, run);
         let write = Box::pin(holds.during(self.write_full(tip, &holds)));
         let published = self.journaled(run, journal, write).await;

@@ -186,7 +186,7 @@ impl<'j> Job<'j> {
         has_other_key: bool,
     ) -> Result<(), BackupError> {
         // Under other recipients the tag says nothing, but the chain's cursor has the same spans.
-        let mut known = Some(last.spans.clone()).filter(|_| !last.is_locked());
+        let mut known = (!last.is_locked()).then(|| last.spans.clone());
         if let Some(cursor) = last.cursor.as_ref().filter(|_| has_other_key && known.is_none()) {
             known = self.find_cursor(cursor).await?.map(|cursor| cursor.spans);
         }

@@ -316,7 +316,7 @@ impl Target<'_> {
         let lacks = if is_auth_on && !gains_auth {
             Some("auth on")
         } else {
-            Some("tls required").filter(|_| is_tls_required && !has_tls && records.import.is_none())
+            (is_tls_required && !has_tls && records.import.is_none()).then_some("tls required")
         };
         let why = match (&omitted, has_policy) {
             (_, true) if !is_wanted => {

@@ -90,7 +90,7 @@ impl<'o> Account<'o> {
     fn of(remote: &Remote<'o>) -> Result<Self, LocationError> {
         let fields = Fields::parse(remote.text(CONNECTION_STRING).unwrap_or_default())?;
         let setting = |names: &[&str], name| Ok(remote.variable(names)?.or(fields.get(name)));
-        let emulated = |value| Some(value).filter(|_| fields.is_emulator());
+        let emulated = |value| fields.is_emulator().then_some(value);
         let name =
             setting(&["AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"], "AccountName")?;
         let name = name.or(emulated(EMULATOR_ACCOUNT));

@@ -40,6 +40,7 @@ impl<'o> Remote<'o> {
         }
         let prefix = Path::parse(prefix).map_err(invalid)?;
         // This fails only if a provider is installed already.
+        #[expect(deprecated, reason = "decision 0135")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         Ok(Self { bucket, prefix, options, retry_time, network })
     }

@@ -246,7 +246,7 @@ async fn the_state_at_every_timestamp_equals_a_model() {
         for ts in end - 9..=end {
             let first = below(60);
             for key in (first..first + below(6)).map(|number| format!("k{number}")) {
-                let change = version(&key, ts, Some(&*ts.to_string()).filter(|_| below(3) > 0));
+                let change = version(&key, ts, (below(3) > 0).then_some(&*ts.to_string()));
                 match &change.value {
                     Some(value) => state.insert(change.key.clone(), value.clone()),
                     None => state.remove(&change.key),

@@ -41,7 +41,17 @@ pub(crate) fn compile_library(directory: &Path, name: &str, text: &str) -> anyho
     std::fs::write(&source, text)?;
     let path = |path: &Path| path.display().to_string();
     run_args(
-        &["cc", "-O1", "-shared", "-fPIC", "-o", &path(&library), &path(&source), "-ldl"],
+        &[
+            "cc",
+            "-std=gnu23",
+            "-O1",
+            "-shared",
+            "-fPIC",
+            "-o",
+            &path(&library),
+            &path(&source),
+            "-ldl",
+        ],
         "",
     )?;
     Ok(library)

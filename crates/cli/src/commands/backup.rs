@@ -91,7 +91,8 @@ fn scratch(TempDir { temp_dir }: TempDir) -> Scratch {
 
 /// The selected spans; `None` if no option selects any.
 fn spans(Keys { prefix, span }: Keys) -> Result<Option<Vec<KeyRange>>, Failure> {
-    let bounded = span.chunks_exact(2).map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
+    let bounded =
+        span.as_chunks::<2>().0.iter().map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
     let spans: Vec<KeyRange> = prefix.into_iter().map(with_prefix).chain(bounded).collect();
     if spans.iter().any(KeyRange::is_empty) {
         return Err(Failure::usage("END must be greater than START", "put the lower bound first"));

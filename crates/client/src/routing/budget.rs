@@ -42,6 +42,6 @@ impl RetryBudget {
 
     fn credit(&self, tenths: u64) {
         let less = |spent: u64| (spent > 0).then_some(spent.saturating_sub(tenths));
-        let _ = self.spent.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _ = self.spent.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 }

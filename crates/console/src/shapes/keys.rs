@@ -18,8 +18,8 @@ pub fn parse_bound(text: &str) -> Result<Bytes, String> {
         return Err("odd number of hexadecimal digits".to_owned());
     }
     let digit = |c: u8| (c as char).to_digit(16).map(|value| value as u8);
-    let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    let bytes: Option<Vec<u8>> = digits.as_bytes().chunks_exact(2).map(pair).collect();
+    let pair = |pair: &[u8; 2]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
+    let bytes: Option<Vec<u8>> = digits.as_bytes().as_chunks::<2>().0.iter().map(pair).collect();
     bytes.map(Bytes::from).ok_or_else(|| "expected hexadecimal digits after 0x".to_owned())
 }
 

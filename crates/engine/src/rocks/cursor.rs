@@ -94,8 +94,9 @@ impl RocksSnapshot {
         if !is_raw || cache_only::is_active() || range.is_empty() || has_files() {
             return None;
         }
-        // A flush may have ended since the first check.
-        Some(self.memtables(cf, range)).filter(|_| !has_files())
+        let cursor = self.memtables(cf, range);
+        // A flush may have ended between the first check and the creation of the cursor.
+        (!has_files()).then_some(cursor)
     }
 
     /// A cursor over the rows of `range` that are in memtables. It keeps those memtables, also after a flush.

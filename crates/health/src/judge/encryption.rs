@@ -27,7 +27,7 @@ impl Judge<'_> {
             let message =
                 format!("encryption at rest is off on {}, and on elsewhere", ids("store", &plain));
             let hint = "restart each of these nodes with --encryption-key-file; `cribwork nodes` shows the progress";
-            let store = Some(plain[0]).filter(|_| plain.len() == 1);
+            let store = (plain.len() == 1).then_some(plain[0]);
             self.found(Kind::PartlyEncrypted, store, "encryption", message, hint.to_owned());
         }
     }

@@ -178,7 +178,7 @@ impl Judge<'_> {
         }
         for (why, stores) in stores {
             let message = format!("on {}, {why}", ids("store", &stores));
-            let store = Some(stores[0]).filter(|_| stores.len() == 1);
+            let store = (stores.len() == 1).then_some(stores[0]);
             self.found(
                 Kind::SharedAuthority,
                 store,

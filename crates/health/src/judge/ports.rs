@@ -49,7 +49,7 @@ impl Judge<'_> {
                      certificates",
                 ),
             };
-            let store = Some(stores[0]).filter(|_| stores.len() == 1);
+            let store = (stores.len() == 1).then_some(stores[0]);
             self.found(kind, store, subject, message, hint.to_owned());
         }
     }

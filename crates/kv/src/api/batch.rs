@@ -425,7 +425,7 @@ fn snapshot_read(cmd: &Cmd) -> Option<(Timestamp, &[Bytes])> {
         Cmd::Get(request) => Some((request.ts(), request.keys())),
         Cmd::BatchGet(request) if request.check.is_some() => {
             let keys = if mutant!("check-passes-commits") { &[] } else { checked_keys(request) };
-            Some((request.ts(), keys)).filter(|_| !mutant!("refresh-unnoted"))
+            (!mutant!("refresh-unnoted")).then_some((request.ts(), keys))
         }
         Cmd::BatchGet(request) => Some((request.ts(), request.keys())),
         _ => None,

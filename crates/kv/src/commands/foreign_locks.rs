@@ -220,7 +220,7 @@ pub(super) async fn check_primary(
         ..request
     };
     for _ in 0..STATUS_ATTEMPTS {
-        #[allow(clippy::disallowed_methods, reason = "`PrimaryStatus` checks the response")]
+        #[expect(clippy::disallowed_methods, reason = "`PrimaryStatus` checks the response")]
         let response = scheduler.ranges.check_status(request.clone()).await;
         if let Ok(Ok(primary)) = response.map(PrimaryStatus::of) {
             return Ok(primary);

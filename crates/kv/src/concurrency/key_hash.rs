@@ -117,7 +117,7 @@ fn long(key: &[u8]) -> W<u64> {
     let (z, none) = (fold(y * K2 + W(113)) * K2, (W(0), W(0)));
     let mut state = State { x: seed * K2 + word(key, 0), y, z, v: none, w: none };
     let before_last = (key.len() - 1) / BLOCK;
-    for block in key.chunks_exact(BLOCK).take(before_last) {
+    for block in key.as_chunks::<BLOCK>().0.iter().take(before_last) {
         state.take(block, K1, W(1));
     }
     let factor = K1 + ((state.z & W(0xFF)) << 1);

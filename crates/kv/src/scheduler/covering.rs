@@ -268,7 +268,7 @@ impl Relay {
         let Some(leader) = route.leader.filter(is_live) else {
             return Ok(Err(forget(format!("range {} has no live leader", range.id))));
         };
-        #[allow(clippy::disallowed_methods, reason = "`checked` reads every error field")]
+        #[expect(clippy::disallowed_methods, reason = "`checked` reads every error field")]
         let client = match scheduler.ranges.store_client(leader.store).await {
             Ok(client) => client,
             Err(error) => return Ok(Err(forget(error.to_string()))),

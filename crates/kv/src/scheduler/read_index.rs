@@ -213,7 +213,7 @@ impl ReadIndexBatcher {
             start_ts: ts.get(),
             ranges: bounded(spans).into_iter().map(wire).collect(),
         };
-        #[allow(clippy::disallowed_methods, reason = "the response is checked below")]
+        #[expect(clippy::disallowed_methods, reason = "the response is checked below")]
         let call = self.ranges.read_index(leader.store, request);
         let limit = self.multi.timeout_for(READ_INDEX_TIMEOUT, 1);
         let why = match self.runtime.timeout(limit, call).await {

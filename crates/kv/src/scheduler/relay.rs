@@ -61,7 +61,7 @@ impl Scheduler {
             }
             return self.run_in_scope(command, origin).await;
         };
-        #[allow(clippy::disallowed_methods, reason = "the client receives the whole response")]
+        #[expect(clippy::disallowed_methods, reason = "the client receives the whole response")]
         let client = self.ranges.store_client(leader.store).await;
         let Ok(client) = client else {
             return self.run_in_scope(command, origin).await;

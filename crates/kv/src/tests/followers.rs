@@ -29,13 +29,13 @@ async fn put(node: &Node, value: &str) -> RawPutResponse {
 }
 
 /// Reads "a" from the replica on `node`.
-async fn read(node: &Node) -> Result<String, errorpb::Error> {
+async fn read(node: &Node) -> Result<String, Box<errorpb::Error>> {
     let request = RawGetRequest { context: anywhere(node), key: "a".into(), ..Default::default() };
     let response = node.call(request).await;
     assert!(response.error.is_empty(), "{response:?}");
     match response.region_error {
         None => Ok(String::from_utf8(response.value.into()).unwrap()),
-        Some(error) => Err(*error),
+        Some(error) => Err(error),
     }
 }
 

@@ -60,7 +60,7 @@ impl ElectionLimiter {
             false => Some((limit / 2).max(self.least)),
         };
         // This cannot fail, because `next` always returns a value.
-        let _ = self.limit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let _ = self.limit.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 }
 

@@ -107,7 +107,7 @@ impl InternalKvClient {
     ///
     /// # Errors
     /// [`ServerError`] if the leader is unknown or cannot be reached.
-    #[allow(clippy::disallowed_methods, reason = "`RangeLeader` checks every response")]
+    #[expect(clippy::disallowed_methods, reason = "`RangeLeader` checks every response")]
     pub async fn leader(&self, bound: &Bytes) -> Result<RangeLeader, ServerError> {
         self.route(bound).await.map(RangeLeader)
     }

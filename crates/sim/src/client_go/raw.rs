@@ -34,7 +34,7 @@ impl GoClient {
         let responses = self.send_raw(&mut Call::new(0), vec![key.clone()], request).await?;
         let response = responses.into_iter().next().unwrap_or_default();
         no_error(response.error)?;
-        Ok(Some(response.value).filter(|_| !response.not_found))
+        Ok((!response.not_found).then_some(response.value))
     }
 
     /// The rows in any order.

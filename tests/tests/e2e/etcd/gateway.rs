@@ -159,6 +159,7 @@ fn https(address: &str, paths: &Paths) -> Http<StreamOwned<ClientConnection, Tcp
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&paths.ca).unwrap()).unwrap();
     let chain = vec![CertificateDer::from_pem_file(paths.certificate.as_ref().unwrap()).unwrap()];
+    #[expect(deprecated, reason = "decision 0135")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -29,6 +29,7 @@ pub(crate) fn over_tls(
 ) -> StreamOwned<ClientConnection, TcpStream> {
     let (paths, mut roots) = (rig.certs.user(user), RootCertStore::empty());
     roots.add(CertificateDer::from_pem_file(&paths.ca).unwrap()).unwrap();
+    #[expect(deprecated, reason = "decision 0135")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().unwrap();

@@ -305,17 +305,8 @@ impl<'a> Search<'a> {
 
     /// Memoizes the search state. Returns whether it is new.
     fn memoize(&mut self) -> bool {
-        let mut beyond = Vec::new();
-        let mut rest = self.count - self.lowest;
-        for at in self.lowest.. {
-            if rest == 0 {
-                break;
-            }
-            if self.placed[at] {
-                beyond.push(at);
-                rest -= 1;
-            }
-        }
+        let placed = (self.lowest..self.placed.len()).filter(|&at| self.placed[at]);
+        let beyond: Vec<usize> = placed.take(self.count - self.lowest).collect();
         self.visited.insert((self.lowest, beyond, self.taken.clone(), self.state))
     }
 }

@@ -35,7 +35,7 @@ fn read(option: &str, path: &Path) -> Result<String, Failure> {
     }
     Ok(match bytes.strip_prefix(b"\xff\xfe") {
         Some(wide) => {
-            let units = wide.chunks_exact(2).map(|it| u16::from_le_bytes([it[0], it[1]]));
+            let units = wide.as_chunks().0.iter().copied().map(u16::from_le_bytes);
             String::from_utf16_lossy(&units.collect::<Vec<_>>())
         }
         None => String::from_utf8_lossy(&bytes).into_owned(),

@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn an_endless_line_is_not_read() {
-        for byte in [b'x', b' '] {
+        for byte in *b"x " {
             let mut lines = Lines::new(std::io::repeat(byte), 8);
             assert!(lines.next().is_err());
             assert!(lines.line.len() < 16);

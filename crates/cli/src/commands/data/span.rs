@@ -27,7 +27,8 @@ impl Target {
 
 /// The spans of `--prefix` and `--span`; none if neither is given.
 pub(crate) fn selected(Keys { prefix, span }: &Keys) -> Result<Vec<KeyRange>, Failure> {
-    let bounded = span.chunks_exact(2).map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
+    let bounded =
+        span.as_chunks::<2>().0.iter().map(|pair| KeyRange::new(pair[0].clone(), pair[1].clone()));
     let spans: Vec<KeyRange> = prefix.iter().cloned().map(with_prefix).chain(bounded).collect();
     if spans.iter().any(KeyRange::is_empty) {
         return Err(Failure::usage("END must be greater than START", "put the lower bound first"));

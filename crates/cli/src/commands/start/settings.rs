@@ -272,7 +272,7 @@ mod tests {
             let name = "flags_override_the_environment_which_overrides_the_file";
             child.arg(name).env(UP_TO, source.to_string());
             let others = ["endpoints", "config", "memory"].map(|key| (key, None));
-            let given = SETTINGS.map(|(key, values)| (key, Some(values[1]).filter(|_| source > 0)));
+            let given = SETTINGS.map(|(key, values)| (key, (source > 0).then_some(values[1])));
             for (key, value) in given.into_iter().chain(others) {
                 let name = format!("CRIBWORK_{}", key.replace(['.', '-'], "_").to_uppercase());
                 match value.or(blank) {

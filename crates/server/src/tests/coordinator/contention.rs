@@ -23,7 +23,7 @@ impl Fixture {
     fn beside_transfers(&self, long: impl Future<Output = ()>) -> Duration {
         let longest = Cell::new(Duration::ZERO);
         let transfers = async {
-            for number in 0.. {
+            for number in 0..=i32::MAX {
                 let begun = Instant::now();
                 let transfer =
                     OneShot::new().add(format!("c{number}"), -1).add(format!("x{number}"), 1);

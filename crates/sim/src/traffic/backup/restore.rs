@@ -135,7 +135,7 @@ async fn round(
     let mut first = Box::pin(views.faulty.restore(&selection, paused_client, &slow));
     let outcome = timeout(worker.random.millis(0..1200), &mut first).await;
     // The first process has ended, is killed, or is paused.
-    let paused = Some(first).filter(|_| outcome.is_err() && worker.random.chance(50));
+    let paused = (outcome.is_err() && worker.random.chance(50)).then_some(first);
     match outcome {
         Ok(Ok(_)) => {
             data.check(worker, "after a restore").await;
