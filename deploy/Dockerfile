@@ -4,7 +4,13 @@
 #   docker build -f deploy/Dockerfile -t cribwork --build-arg TARBALL=dist .    takes it from dist/
 ARG TARBALL=source
 
-FROM rust:1.95-bookworm AS source
+# Debian 12 is the oldest supported system. Its own GCC is used, so that the binary runs with its libstdc++.
+FROM rust:1.100-bookworm AS toolchain
+COPY --from=node:26-bookworm-slim /usr/local /usr/local
+COPY --from=python:3.15-slim-bookworm /usr/local /usr/local
+RUN ldconfig
+
+FROM toolchain AS source
 WORKDIR /src
 COPY deploy/setup.sh deploy/
 RUN deploy/setup.sh && deploy/setup.sh dist

@@ -43,10 +43,6 @@ if ! profdata=$(find_profdata || { install_profdata && find_profdata; }); then
   echo "pgo: missing: llvm-profdata of LLVM $llvm; install it with 'rustup component add llvm-tools'" >&2
   exit 1
 fi
-if ! python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))'; then
-  echo "pgo: the training needs Python 3.11 or newer; install it" >&2
-  exit 1
-fi
 
 build "-Cprofile-generate=$profiles"
 rm -rf "$profiles"

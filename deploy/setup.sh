@@ -65,6 +65,21 @@ check_rust() {
   return 1
 }
 
+# check_version NAME WANTED FOUND HOMEPAGE: for the tools of which Debian's packages are too old.
+check_version() {
+  printf '%s\n' "$2" "$3" | sort --version-sort --check=quiet && return
+  echo "setup: missing: $1 $2 or newer${3:+ (found $3)}; install it from $4" >&2
+  return 1
+}
+
+check_node() {
+  check_version "npm and Node.js" 26 "$(command -v npm >/dev/null && node --version 2>/dev/null | tr -d v)" https://nodejs.org
+}
+
+check_python() {
+  check_version Python 3.15 "$(python3 --version 2>/dev/null | cut -d ' ' -f 2)" https://www.python.org
+}
+
 # One run names everything that is missing.
 status=0
 check_rust || status=1
@@ -73,13 +88,17 @@ case ${1:-build} in
     provide "gcc g++ make pkg-config git libclang" libclang-dev g++ make pkg-config git
     # It only speeds up later builds, so a user who cannot install it needs no message.
     provide ccache ccache 2>/dev/null || true
-    provide "node npm" nodejs npm || echo "setup: without them, the binary is built without the web console" >&2
+    check_node || echo "setup: without it, the binary is built without the web console" >&2
     ;;
   dist)
-    provide "dpkg-deb dpkg-shlibdeps strip readelf python3" dpkg-dev binutils python3
-    provide "node npm" nodejs npm
+    provide "dpkg-deb dpkg-shlibdeps strip readelf" dpkg-dev binutils
+    check_python || status=1
+    check_node || status=1
     ;;
-  pgo) provide "python3 curl" python3 curl ;;
+  pgo)
+    provide curl curl
+    check_python || status=1
+    ;;
   chaos)
     provide "nft ip xfs_io mkfs.ext4 nsenter fallocate losetup" nftables iproute2 xfsprogs e2fsprogs util-linux mount ||
       echo "setup: kinds of faults that need them are skipped" >&2

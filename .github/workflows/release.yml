@@ -37,8 +37,9 @@ jobs:
         env:
           DEB_MAINTAINER: ${{ vars.DEB_MAINTAINER }}
         run: |
+          docker build --file deploy/Dockerfile --target toolchain --tag toolchain .
           docker run --rm --volume "$PWD:/src" --workdir /src --env DEB_MAINTAINER --env CRIBWORK_COMMIT="$GITHUB_SHA" \
-            --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)" rust:1.95-bookworm make dist
+            --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)" toolchain make dist
       - name: Install, run and lint the .deb
         run: |
           docker run --rm --volume "$PWD/dist:/dist:ro" debian:bookworm sh -ec '

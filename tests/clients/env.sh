@@ -10,7 +10,7 @@ all_suites=("${default_suites[@]}" guides network soak)
 export CLIENTS_CACHE=${CLIENTS_CACHE:-$HOME/.cache/cribwork/client-tests}
 export PATH=$CLIENTS_CACHE/venv/bin:$CLIENTS_CACHE/go/bin:$CLIENTS_CACHE/java/bin:$CLIENTS_CACHE/shellcheck/bin:$PATH
 PATH=$CLIENTS_CACHE/openssl/bin:$CLIENTS_CACHE/kubernetes/bin:$CLIENTS_CACHE/helm/bin:$CLIENTS_CACHE/actionlint/bin:$PATH
-PATH=$CLIENTS_CACHE/age/bin:$CLIENTS_CACHE/zstd/bin:$PATH
+PATH=$CLIENTS_CACHE/age/bin:$CLIENTS_CACHE/zstd/bin:$CLIENTS_CACHE/node/bin:$PATH
 export PYTHONPATH=$clients:${clients%/tests/clients}/clients/python/src PYTHONDONTWRITEBYTECODE=1
 # Ruff's cache does not notice a new directory, which can change the order of imports in an unchanged file.
 export RUFF_NO_CACHE=true MYPY_CACHE_DIR=$CLIENTS_CACHE/mypy

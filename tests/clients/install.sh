@@ -11,11 +11,13 @@ set -euo pipefail
 # shellcheck source=tests/clients/env.sh
 . "$(dirname "$0")/env.sh"
 
-readonly go_minimum=1.26.0 kubernetes_version=1.34.3 minio_version=2025.01.20.14.49.07
-readonly azurite_version=3.35.0 fake_gcs_version=1.56.1
+readonly go_minimum=1.27.0 kubernetes_version=1.34.3 minio_version=2025.01.20.14.49.07
+readonly azurite_version=3.38.0 fake_gcs_version=1.56.1
 
-has_python() { "${PYTHON:-python3.11}" -c 'import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, 11))'; }
-has_java() { javac --release 17 --version && mvn --version; }
+is_python() { "$1" -c "import ensurepip, sys; sys.exit(sys.version_info[:2] != (3, $2))"; }
+has_python() { is_python python3.15 15; }
+has_python311() { is_python "${PYTHON:-python3.11}" 11; }
+has_java() { javac --release 25 --version && mvn --version; }
 has_juicefs() { "$CLIENTS_CACHE/venv/bin/juicefs" --version; }
 has_openssl() { [[ $(openssl version) =~ ^OpenSSL\ [3-9] ]]; }
 has_shellcheck() { shellcheck --version; }
@@ -35,7 +37,7 @@ has_ip() { ip -Version; }
 has_shaping() { PATH=$PATH:/usr/sbin:/sbin sh -c 'tc -Version && nft --version'; }
 has_age() { age --version && age-keygen --version; }
 has_cc() { cc --version; }
-has_node() { node --version && npm --version; }
+has_node() { node --eval 'process.exit(Number(parseInt(process.versions.node) < 26))' && npm --version; }
 has_postgres() { [[ -x ${PG_BIN:-}/initdb ]] || compgen -G '/usr/lib/postgresql/*/bin/initdb'; }
 has_go() {
   local version
@@ -73,13 +75,25 @@ pip_install() {
 }
 
 install_python() {
-  if ! "$CLIENTS_CACHE/venv/bin/python" -c 'import pip' 2>/dev/null; then
+  if ! is_python "$CLIENTS_CACHE/venv/bin/python" 15 2>/dev/null; then
     rm -rf "$CLIENTS_CACHE/venv"
-    PATH=$CLIENTS_CACHE/python/bin:$PATH
-    provide python "Python 3.11" "python=3.11.13" "python3.11 python3.11-venv"
-    "${PYTHON:-python3.11}" -m venv "$CLIENTS_CACHE/venv"
+    PATH=$PATH:$CLIENTS_CACHE/python/bin
+    provide python "Python 3.15" "python=3.15" ""
+    python3.15 -m venv "$CLIENTS_CACHE/venv"
   fi
   pip_install --requirement "$clients/requirements.txt"
+}
+
+install_tikv_client() {
+  local venv=$CLIENTS_CACHE/venv-tikv-client
+  if ! "$venv/bin/python" -c 'import pip' 2>/dev/null; then
+    rm -rf "$venv"
+    local PATH=$CLIENTS_CACHE/python311/bin:$PATH
+    provide python311 "Python 3.11" "python=3.11.13" "python3.11 python3.11-venv"
+    "${PYTHON:-python3.11}" -m venv "$venv"
+  fi
+  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: \
+    --requirement "$clients/python/requirements.txt" >&2
 }
 
 # pip goes by its records and does not check the files, so a program that does not start is installed again.
@@ -93,7 +107,7 @@ install_juicefs() {
   fi
 }
 
-install_go() { provide go "Go $go_minimum or newer" "go-nocgo=1.26.3" "golang-go"; }
+install_go() { provide go "Go $go_minimum or newer" "go-nocgo=1.27" ""; }
 
 install_ycsb() {
   install_go
@@ -102,7 +116,7 @@ install_ycsb() {
 
 install_java() {
   local jars=$CLIENTS_CACHE/jars classes=$CLIENTS_CACHE/classes sources
-  provide java "JDK 17 or newer with Maven" "openjdk=17 maven=3.9.9" "default-jdk-headless maven"
+  provide java "JDK 25 or newer with Maven" "openjdk=25 maven" ""
   if ! cmp --silent "$clients/java/pom.xml" "$jars/pom.xml"; then
     rm -rf "$jars"
     mvn --batch-mode --quiet --strict-checksums --file "$clients/java/pom.xml" \
@@ -113,11 +127,12 @@ install_java() {
   sources=$(cat "$clients"/java/*.java "$clients/java/pom.xml" | sha256sum)
   [[ $(cat "$classes/sources" 2>/dev/null) != "$sources" ]] || return 0
   rm -rf "$classes"
-  javac --release 17 -Xlint:all -Werror -cp "$jars/*" -d "$classes" "$clients"/java/*.java
+  javac --release 25 -Xlint:all -Werror -cp "$jars/*" -d "$classes" "$clients"/java/*.java
   echo "$sources" >"$classes/sources"
 }
 
 install_prefix() {
+  install_tikv_client
   install_go
   install_java
   go -C "$clients/go" build -o "$CLIENTS_CACHE/bin/driver-go-2026" ./driver
@@ -209,7 +224,6 @@ install_minio() {
   provide ip ip "" "iproute2"
 }
 
-# Later versions of Azurite need Node.js 22.
 install_emulators() {
   local azurite=$CLIENTS_CACHE/azurite
   if ! grep --silent --fixed-strings "\"$azurite_version\"" "$azurite/package.json" 2>/dev/null; then
@@ -225,7 +239,7 @@ install_backup() {
   install_kubernetes
   install_minio
   provide age age "age=1.3.1" "age"
-  provide node "Node.js with npm" "" "nodejs npm"
+  provide node "Node.js 26 or newer with npm" "nodejs=26" ""
   [[ -z ${NIGHTLY:-} ]] || install_emulators
 }
 
@@ -237,7 +251,7 @@ install_data() {
 
 install_feed() {
   install_minio
-  provide node "Node.js with npm" "" "nodejs npm"
+  provide node "Node.js 26 or newer with npm" "nodejs=26" ""
   provide jq "jq" "" "jq"
 }
 
@@ -354,5 +368,9 @@ for part in "$@"; do
     echo "usage: $0 all|PART..., where the parts are: ${all_suites[*]} lint" >&2
     exit 64
   fi
-  [[ $part == rust || $part == tikv_api || $part == python ]] || "install_$part"
+  case $part in
+    rust | tikv_api) ;;
+    python) install_tikv_client ;;
+    *) "install_$part" ;;
+  esac
 done
