@@ -21,6 +21,8 @@ pub(super) fn open(remote: Remote<'_>) -> Result<Arc<dyn Storage>, LocationError
     let mut builder = GoogleCloudStorageBuilder::new()
         .with_bucket_name(remote.bucket)
         .with_client_options(client_options(ENDPOINT, endpoint, token.is_some())?)
+        // A bulk deletion needs the JSON API, and would report its failure in a response with status 200.
+        .with_disable_bulk_delete(true)
         .with_retry(no_retries())
         .with_http_connector(remote.transport(Some(Arc::new(add_checksum))));
     if let Some(endpoint) = endpoint {
