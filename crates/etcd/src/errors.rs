@@ -39,7 +39,10 @@ pub(crate) fn status(failure: Failure) -> Status {
         Kind::Storage => Code::Internal,
     };
     let mut status = Status::new(code, failure.text());
-    if let Some(hint) = failure.detail.parse().ok().filter(|_| !failure.detail.is_empty()) {
+    // The detail may quote text that is not ASCII, which a header accepts only as bytes.
+    if !failure.detail.is_empty()
+        && let Ok(hint) = failure.detail.as_bytes().try_into()
+    {
         status.metadata_mut().insert(HINT_METADATA, hint);
     }
     status
@@ -79,5 +82,16 @@ pub(crate) fn of_stop(stop: Stop) -> Failure {
     match stop {
         Stop::Failed(failure) => failure,
         Stop::Needs(_) | Stop::TooLong => no_leader("the evaluation was interrupted"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_need_not_be_ascii() {
+        let status = status(Failure::new(FailureKind::Storage, "cannot open /données".to_owned()));
+        assert_eq!(status.metadata().get(HINT_METADATA).unwrap(), "cannot open /données");
     }
 }

@@ -112,7 +112,7 @@ mod tests {
     /// What a client receives for `text`, in the headers and in the trailers.
     async fn sent(text: &str) -> [HeaderMap; 2] {
         let mut status = Status::invalid_argument(text);
-        status.metadata_mut().insert(HINT_METADATA, text.parse().unwrap());
+        status.metadata_mut().insert(HINT_METADATA, text.as_bytes().try_into().unwrap());
         let (head, ()) = status.into_http::<()>().into_parts();
         let ending = Ending(Some(head.headers.clone()));
         let (head, mut body) = limit_status(Response::from_parts(head, ending)).into_parts();
