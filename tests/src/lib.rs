@@ -40,7 +40,7 @@ pub use load::{Load, Pulse};
 pub use node::{Node, NodeFlags};
 pub use poll::{wait_until, wait_until_async};
 pub use prefix::{raw_ranges, reshape};
-pub use process::{Finished, Memory, Process, run};
+pub use process::{Finished, Memory, Process, binary, run};
 pub use tls::{Certs, Rig};
 pub use turn::Turn;
 pub use workload::Workload;

@@ -17,10 +17,13 @@ const PAUSE_LIMIT: Duration = Duration::from_secs(60);
 /// Where cargo puts the binaries of this profile: the tests of a profile run the nodes of the same.
 pub(crate) fn build_directory() -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    own.parent().and_then(Path::parent).expect("cargo runs tests from its `deps`").to_owned()
+    // Cargo keeps the tests at a depth that depends on its version. A copied program has only its own directory.
+    let profile = own.ancestors().find(|directory| directory.join(".cargo-lock").exists());
+    profile.or(own.parent()).unwrap().to_owned()
 }
 
-fn binary() -> PathBuf {
+/// The path of the `cribwork` that is tested.
+pub fn binary() -> PathBuf {
     let chosen = std::env::var_os("CRIBWORK_TEST_BINARY");
     let path = chosen.map_or_else(|| build_directory().join("cribwork"), PathBuf::from);
     let missing = "is missing: `make test` builds it; so does `cargo build -p cribwork-cli`";

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// shared by several copies of the repository.
 fn binary() -> PathBuf {
     let test = std::env::current_exe().unwrap();
-    let profile = test.parent().and_then(|deps| deps.parent()).unwrap();
+    let profile = test.ancestors().find(|it| it.join(".cargo-lock").exists()).unwrap();
     profile.join("cribwork-sim")
 }
 

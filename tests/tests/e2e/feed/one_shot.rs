@@ -58,7 +58,7 @@ fn one_shots_across_ranges_apply_once_through_a_crash() {
     let changes = rig.read(&mut feed, rig.now());
     let found = changes.into_iter().map(|it| (it.key[0], it.value, it.commit_ts, it.last));
     let expected = commits.iter().flat_map(|&(count, ts)| {
-        *b"az".map(|key| (key, Some(count.to_string().into()), ts, key == b'z'))
+        b"az".map(|key| (key, Some(count.to_string().into()), ts, key == b'z'))
     });
     assert_eq!(found.collect::<Vec<_>>(), expected.collect::<Vec<_>>());
 

@@ -249,10 +249,9 @@ impl Drop for Started {
 #[test]
 fn a_node_raises_its_soft_limit_of_open_files() {
     let (data, listen) = (tempfile::tempdir().unwrap(), free_address());
-    let tests = std::env::current_exe().unwrap();
     let mut shell = Command::new("sh");
     shell.args(["-c", "ulimit -Sn 200 && exec \"$@\"", "sh"]);
-    shell.arg(tests.ancestors().nth(2).unwrap().join("cribwork"));
+    shell.arg(cribwork_tests::binary());
     shell.args(["start", "--listen", &listen, "--http", "127.0.0.1:0", "--data-dir"]);
     shell.arg(data.path()).stdout(Stdio::null()).stderr(Stdio::null());
     let node = Started(shell.spawn().unwrap());
