@@ -1,7 +1,7 @@
 //! Replicas move under the bank workload: on request, off a draining node, and away from a lost node.
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cribwork_tests::{Cluster, Finished, Workload, assert_sound, wait_until};
 use serde_json::Value;
@@ -25,6 +25,11 @@ fn held_by(cluster: &Cluster, store: u64) -> usize {
     ranges(cluster).iter().filter(|range| stores(range).contains(&store)).count()
 }
 
+/// The condition that a count of ranges is zero.
+fn none(ranges: usize) -> Result<(), String> {
+    if ranges == 0 { Ok(()) } else { Err(format!("{ranges} ranges are left")) }
+}
+
 /// Runs a command that waits for replicas to move.
 fn try_order(cluster: &Cluster, args: &[&str]) -> Finished {
     let args = [args, &["--timeout", "60s"]].concat();
@@ -39,8 +44,10 @@ fn order(cluster: &Cluster, args: &[&str]) {
 
 /// Orders a replica of the second range to move, and checks the result.
 ///
-/// The balancer moves replicas at the same time. Returns an error if it has interfered, and panics on any other failure.
+/// The balancer moves replicas at the same time. Returns an error if it has interfered, or if a new placement leader cannot
+/// say whether it has. Panics on any other failure.
 fn move_on_request(cluster: &Cluster) -> Result<(), String> {
+    let started = SystemTime::now();
     let listed = ranges(cluster).remove(1);
     let (id, held) = (listed["id"].to_string(), stores(&listed));
     let from = held[0];
@@ -56,6 +63,11 @@ fn move_on_request(cluster: &Cluster) -> Result<(), String> {
 
     let explained = cluster.json(&["explain", "range", &id]);
     let decisions = explained["decisions"].as_array().expect("a list of decisions");
+    // A placement leader knows only its own decisions. The first entry says since when.
+    let known_since = decisions[0]["time_ms"].as_u64().expect("a time");
+    if UNIX_EPOCH + Duration::from_millis(known_since) >= started {
+        return Err(format!("the placement leader has changed: {explained}"));
+    }
     let says = |it: &Value, words: &str| it["summary"].as_str().unwrap_or_default().contains(words);
     let is_balanced =
         |it: &Value, words: &str| it["scheduler"] == "replica-balance" && says(it, words);
@@ -119,7 +131,8 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
     wait_until("a replica moves on request", MOVE_LIMIT, || move_on_request(&cluster));
 
     order(&cluster, &["drain", "2"]);
-    assert_eq!(cluster.led_by(2), 0, "a drained node leads nothing");
+    // A drained node still votes, and may win an election if a leader stalls. It then hands the range over again.
+    wait_until("a drained node leads nothing", MOVE_LIMIT, || none(cluster.led_by(2)));
     order(&cluster, &["drain", "2", "--undo"]);
 
     order(&cluster, &["decommission", "5"]);
@@ -141,12 +154,12 @@ fn replicas_move_and_nodes_leave_while_money_moves() {
 
     // The node never returns. Three nodes remain for three replicas.
     cluster.node(3).kill9();
-    wait_until("all replicas are re-replicated", MOVE_LIMIT, || match held_by(&cluster, 4) {
-        0 => Ok(()),
-        left => Err(format!("{left} ranges have a replica on the lost node")),
-    });
+    wait_until("all replicas are re-replicated", MOVE_LIMIT, || none(held_by(&cluster, 4)));
     let report = bank.finish();
     assert_sound(&report);
-    let status = cluster.json(&["status"]);
-    assert_eq!(status["under_replicated"], 0, "{status}");
+    // A node that stalls counts as down until its next heartbeat.
+    wait_until("no range lacks a replica", MOVE_LIMIT, || match status(&cluster) {
+        status if status["under_replicated"] == 0 => Ok(()),
+        status => Err(status.to_string()),
+    });
 }
