@@ -37,4 +37,4 @@ def test_it_works_and_prints_nothing(program: str, versions: str, shared: Cluste
 
 def test_the_oldest_versions_are_those_that_the_package_allows(tmp_path: Path) -> None:
     program = "import grpc, google.protobuf as protobuf; print(grpc.__version__, protobuf.__version__)"
-    assert run([sys.executable, "-c", program], tmp_path / "program.log", OLDEST).split() == ["1.84.0", "5.29.0"]
+    assert run([sys.executable, "-c", program], tmp_path / "program.log", OLDEST).split() == ["1.84.0", "5.29.1"]
