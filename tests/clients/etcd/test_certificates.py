@@ -69,7 +69,8 @@ def pki(tmp_path: Path) -> Path:
     """An authority of P-521, a server's certificate, and one for `root`."""
     directory = tmp_path / "pki"
     directory.mkdir()
-    certify(directory, "ca", f"{P521} {AUTHORITY}", None)
+    # Python trusts an authority only if it states the use of its key.
+    certify(directory, "ca", f"{P521} {AUTHORITY} -addext keyUsage=critical,keyCertSign", None)
     certify(directory, "server", f"{P521} {HOST}")
     certify(directory, "user.root", P256)
     shutil.copy(directory / "ca.crt", directory / "trusted.crt")

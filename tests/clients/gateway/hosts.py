@@ -168,6 +168,8 @@ def a_fork_that_python_does_not_see() -> None:
 
 
 def forks_in_two_threads() -> None:
+    # Python warns of the program's own threads.
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
     db = Client(NODE, timeout=PATIENCE)
 
     def fork(_: int) -> int:
