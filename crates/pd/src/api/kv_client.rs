@@ -132,7 +132,7 @@ impl InternalKvClient {
     }
 
     /// A client of the key-value service of `store`.
-    #[allow(clippy::disallowed_methods, reason = "this method is disallowed itself")]
+    #[expect(clippy::disallowed_methods, reason = "this method is disallowed itself")]
     pub async fn client(&self, store: StoreId) -> Result<TikvClient<Channel>, ServerError> {
         let parts = self.driver.parts();
         let missing = || ServerError::NotFound(format!("the address of store {store}"));
