@@ -1,5 +1,6 @@
 //! The Rust client of TiKV (`tikv-client`), as it is published, against our nodes.
 
+#![expect(clippy::result_large_err, reason = "the error type is the client's")]
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
