@@ -118,7 +118,8 @@ impl Drop for Pause {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// The server has written nothing, and has read so many bytes.
+    /// The server has written nothing, and the client has sent so many bytes of the preface. The server gets them when
+    /// the preface is complete.
     Undecided(usize),
     Narrowing,
     Unchanged,
@@ -166,9 +167,12 @@ impl<S> Windowed<S> {
 
     /// Decides the mode at the server's first write. Returns the size of the frame that it has replaced, if any.
     fn narrow_settings(&mut self, bytes: &[u8]) -> Option<usize> {
-        let Mode::Undecided(read) = self.mode else { return None };
+        let Mode::Undecided(received) = self.mode else { return None };
         self.mode = Mode::Unchanged;
-        self.skip = PREFACE.len().checked_sub(read)?;
+        self.skip = PREFACE.len() - received;
+        if self.skip > 0 {
+            self.unread = Bytes::from_static(&PREFACE[..received]);
+        }
         let &[0, 0, length, SETTINGS, ..] = bytes else { return None };
         let size = FRAME_HEADER_BYTES + usize::from(length);
         let mut frame = bytes.get(..size)?.to_vec();
@@ -246,6 +250,30 @@ impl<S> Windowed<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> Windowed<S> {
+    /// Makes the preface one read of its own, however it arrives. hyper detects HTTP/2 with its parser of HTTP/1.1,
+    /// which rejects a part of the preface, and would read the first frames before the mode is decided.
+    fn poll_preface(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Mode::Undecided(received) = self.mode
+            && received < PREFACE.len()
+        {
+            let (earlier, expected) = PREFACE.split_at(received);
+            let mut bytes = [0; PREFACE.len()];
+            let mut buffer = ReadBuf::new(&mut bytes[..expected.len()]);
+            ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+            let read = buffer.filled();
+            self.mode = match !read.is_empty() && expected.starts_with(read) {
+                true => Mode::Undecided(received + read.len()),
+                false => Mode::Unchanged,
+            };
+            if self.mode == Mode::Unchanged || read == expected {
+                self.unread = Bytes::from([earlier, read].concat());
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for Windowed<S> {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -253,14 +281,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Windowed<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        ready!(this.poll_preface(context))?;
         if this.unread.is_empty() {
             let before = buffer.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
             let read = &mut buffer.filled_mut()[before..];
             match this.mode {
-                Mode::Undecided(seen) => {
-                    this.mode = Mode::Undecided(seen.saturating_add(read.len()));
-                }
+                Mode::Undecided(_) => this.mode = Mode::Unchanged,
                 Mode::Narrowing => this.find_requests(read),
                 Mode::Unchanged => {}
             }
@@ -388,6 +415,37 @@ mod tests {
                 _ => (request(b"block\x00\x0fcribwork-stream\x10123456780000000b"), narrow.clone()),
             };
             assert_eq!(exchange(&sent[..cut], &sent[cut..]).await, expected, "cut at {cut}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_reads_first_gets_the_preface_alone_wherever_a_read_ends() {
+        let sent = [PREFACE, &frame(SETTINGS, 0, 0, &[])[..]].concat();
+        for cut in 1..=sent.len() {
+            let pieces = AsyncReadExt::chain(&sent[..cut], &sent[cut..]);
+            let mut server = Windowed::new(tokio::io::join(pieces, Vec::new()), Arc::default());
+            let mut first = [0; 64];
+            let count = server.read(&mut first).await.unwrap();
+            assert_eq!(&first[..count], PREFACE, "cut at {cut}");
+            server.write_all(&settings(WIDE_BYTES)).await.unwrap();
+            server.flush().await.unwrap();
+            let mut rest = Vec::new();
+            server.read_to_end(&mut rest).await.unwrap();
+            assert_eq!(rest, sent[PREFACE.len()..], "cut at {cut}");
+            assert_eq!(server.stream.into_inner().1, settings(NARROW_BYTES as u32), "cut at {cut}");
+        }
+    }
+
+    #[tokio::test]
+    async fn bytes_that_are_not_the_preface_are_unchanged() {
+        let request = b"PUT /a/long/path HTTP/1.1\r\n\r\n";
+        for sent in [&request[..], &PREFACE[..10], b""] {
+            for cut in 0..=sent.len() {
+                let pieces = AsyncReadExt::chain(&sent[..cut], &sent[cut..]);
+                let mut read = Vec::new();
+                Windowed::new(pieces, Arc::default()).read_to_end(&mut read).await.unwrap();
+                assert_eq!(read, sent, "cut at {cut}");
+            }
         }
     }
 

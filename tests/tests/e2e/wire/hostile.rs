@@ -88,7 +88,7 @@ fn a_crowd_of_clients_evicts_no_peer() {
     let calling = |path| {
         let mut connection = Connection::open(&address).unwrap();
         connection.send(&frame(HEADERS, END_HEADERS, 1, &call(path)));
-        connection.wait_for_headers();
+        connection.wait_for(HEADERS);
         connection
     };
     // Both are older and idler than the crowd.
@@ -186,6 +186,15 @@ fn frame_floods_do_not_affect_other_clients() {
         if open == 0 { Ok(()) } else { Err(format!("{open} are open")) }
     });
     scene.ends("floods of frames");
+}
+
+/// With wide windows, the large requests that wait for memory would fill their connection's window, and stop all others.
+#[test]
+fn streams_start_narrow_if_frames_arrive_with_the_preface() {
+    const NARROW_WINDOW: [u8; 6] = [0, 4, 0, 0, 0xff, 0xff];
+    let wire = Wire::start(1, 1);
+    let settings = Connection::open(&wire.cluster.endpoints()[0]).unwrap().wait_for(SETTINGS);
+    assert!(settings.as_chunks().0.contains(&NARROW_WINDOW), "{settings:?}");
 }
 
 #[test]

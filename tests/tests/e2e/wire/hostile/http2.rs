@@ -76,15 +76,16 @@ impl Connection {
         self.0.write_all(bytes).is_ok()
     }
 
-    /// Reads frames up to the headers of an answer.
-    pub(super) fn wait_for_headers(&mut self) {
+    /// Reads frames up to one of this `kind`, and returns its payload.
+    pub(super) fn wait_for(&mut self, kind: u8) -> Vec<u8> {
         let mut head = [0; 9];
         loop {
             self.0.read_exact(&mut head).unwrap();
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-            self.0.read_exact(&mut vec![0; length as usize]).unwrap();
-            if head[3] == HEADERS {
-                return;
+            let mut payload = vec![0; length as usize];
+            self.0.read_exact(&mut payload).unwrap();
+            if head[3] == kind {
+                return payload;
             }
         }
     }
