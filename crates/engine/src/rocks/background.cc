@@ -1,7 +1,9 @@
 // Controls of flushes and compactions that the Rust binding lacks. background.rs declares these functions.
 
 #include "rocksdb/db.h"
+#include "rocksdb/file_system.h"
 #include "rocksdb/rate_limiter.h"
+#include "rocksdb/sst_file_manager.h"
 
 using namespace ROCKSDB_NAMESPACE;
 
@@ -10,9 +12,32 @@ namespace {
 // The C API's handle of a database starts with a pointer to it.
 DB& DatabaseOf(void* handle) { return **static_cast<DB**>(handle); }
 
+// Reports a missing file as empty.
+class LenientSizes final : public FileSystemWrapper {
+ public:
+  using FileSystemWrapper::FileSystemWrapper;
+
+  const char* Name() const override { return "cribwork.lenient_sizes"; }
+
+  IOStatus GetFileSize(const std::string& path, const IOOptions& options, uint64_t* bytes,
+                       IODebugContext* debug) override {
+    IOStatus status = target()->GetFileSize(path, options, bytes, debug);
+    if (!status.IsPathNotFound()) return status;
+    *bytes = 0;
+    return IOStatus::OK();
+  }
+};
+
 }  // namespace
 
 extern "C" {
+
+// The C API's handle of options starts with the options themselves.
+void cribwork_background_allow_empty_outputs(void* handle) noexcept {
+  Options& options = *static_cast<Options*>(handle);
+  options.sst_file_manager.reset(
+      NewSstFileManager(options.env, std::make_shared<LenientSizes>(options.env->GetFileSystem())));
+}
 
 void cribwork_background_cancel(void* db) noexcept { DatabaseOf(db).DisableManualCompaction(); }
 

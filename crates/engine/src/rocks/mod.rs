@@ -12,7 +12,7 @@
 //! - `separation`: whether large values go to blob files.
 //! - `blob_gc`: frees the space of dead values in blob files.
 //! - `blob_pressure`: slows writers down that outrun that.
-//! - `background`: cancels compactions, and sets their rate.
+//! - `background`: controls of flushes and compactions that the binding lacks.
 //! - `pressure`: how far flushes and compactions are behind.
 //! - `space`: keeps flushes and compactions within the disk.
 //! - `statistics`: the figures behind the metrics.
@@ -146,6 +146,7 @@ impl RocksEngine {
         if let Some(files) = &encrypted {
             encrypted::install(files, &mut db_options, &mut families);
         }
+        background::allow_empty_outputs(&mut db_options);
         for cf in Cf::DATA.into_iter().chain([Cf::Meta]) {
             alignment.install(&mut families[cf as usize]);
         }
