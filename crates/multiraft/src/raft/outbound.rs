@@ -328,7 +328,8 @@ where
         let mut may_read =
             !self.input_ended && !has_deferred && self.in_flight.len() < in_flight_max;
         let has_answer = !self.in_flight.is_empty();
-        if may_read && let Some(turns) = self.turns().filter(|turns| !turns.is_free()) {
+        let turns = self.turns();
+        if may_read && let Some(turns) = turns.as_ref().filter(|turns| !turns.is_free()) {
             // A stream that holds a part of the budget must not wait for it.
             if has_answer {
                 may_read = false;
@@ -341,6 +342,12 @@ where
         let held = self.held.as_mut();
         let deferred = self.deferred.as_mut();
         let backlog = self.network.replica.backlog();
+        let request = async {
+            match &turns {
+                Some(turns) => turns.read(&mut self.input).await,
+                None => self.input.next().await,
+            }
+        };
         tokio::select! {
             biased;
             answer = async { (&mut head.expect("guarded by has_answer").answer).await },
@@ -348,7 +355,7 @@ where
             {
                 Step::Answer(answer)
             }
-            request = self.input.next(), if may_read => Step::Request(request),
+            request = request, if may_read => Step::Request(request),
             () = async { (&mut held.expect("guarded by has_held").pause).await }, if has_held => {
                 Step::HeldPause
             }
