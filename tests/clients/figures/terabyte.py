@@ -9,7 +9,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from math import ceil
 from pathlib import Path
-from statistics import mean, median
+from statistics import mean
 from typing import Any
 
 from figures.nodes import Nodes, running
@@ -112,9 +112,10 @@ class Model:
 
     def small_puts(self) -> int:
         words = f"overwrite {self.rows} -suffix /small -keys {self.keys} -workers 512"
-        # The first run wakes the ranges.
-        rates: list[float] = [self.nodes.run_go(4, words)["per_s"] for _ in range(4)]
-        return round(median(rates[1:]))
+        # The first run wakes the ranges. The second is long, because each client begins by looking up all of them.
+        self.nodes.run_go(5, words)
+        rate: float = self.nodes.run_go(30, words)["per_s"]
+        return round(rate)
 
     def ranges(self) -> int:
         return len(self.nodes.ask("ranges"))
