@@ -27,7 +27,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// How often a stream that waits for its turn checks whether it should end.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 /// A read counts as a full request for this multiple of its duration. The budget holds four of those, so the reads for
-/// one store take at most half of a thread.
+/// one store take about half of a thread.
 const READ_TIME_FACTOR: u32 = 8;
 /// A shorter read is not worth a timer. A longer one counts no more, because the process may have been paused.
 const READ_TIME_MIN: Duration = Duration::from_micros(125);
