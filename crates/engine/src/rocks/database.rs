@@ -47,10 +47,14 @@ impl Database {
 
     /// Turns an option of a column family on or off.
     pub(super) fn set_flag(&self, cf: Cf, option: &str, is_on: bool) {
-        let options = [(option, if is_on { "true" } else { "false" })];
-        // The option takes effect even if RocksDB cannot write its copy of the options.
-        if let Err(error) = self.db.set_options_cf(&self.family(cf), &options) {
-            tracing::warn!(%error, family = cf.name(), option, "cannot store RocksDB's options");
+        self.set_options(cf, &[(option, if is_on { "true" } else { "false" })]);
+    }
+
+    /// Changes options of a column family, given their names and values.
+    pub(super) fn set_options(&self, cf: Cf, options: &[(&str, &str)]) {
+        // The options take effect even if RocksDB cannot write its copy of them.
+        if let Err(error) = self.db.set_options_cf(&self.family(cf), options) {
+            tracing::warn!(%error, family = cf.name(), ?options, "cannot store RocksDB's options");
         }
     }
 

@@ -4,6 +4,7 @@
 //! - `checksum`: the CRC-32C that RocksDB calls.
 //! - `properties`: the collector of table properties, and access to single files.
 //! - `alignment`: table files that end where ranges end.
+//! - `file_growth`: larger table files for a large store.
 //! - `log_check`: a check of the log files before they are opened.
 //! - `blob_check`: a check that no blob file is missing.
 //! - `deletions`: the spans in which compaction may reclaim space.
@@ -36,6 +37,7 @@ mod database;
 mod dead_rows;
 mod deletions;
 mod encrypted;
+mod file_growth;
 mod file_system;
 mod incoming;
 mod log_check;
@@ -71,6 +73,7 @@ use self::cursor::{RocksSnapshot, bound};
 use self::database::Database;
 use self::deletions::Deletions;
 use self::encrypted::RocksEncryption;
+use self::file_growth::FileGrowth;
 use self::incoming::RocksIncoming;
 use self::log_check::check_logs;
 use self::old_files::OldFiles;
@@ -107,6 +110,7 @@ pub struct RocksEngine {
     deletions: Deletions,
     old_files: OldFiles,
     guard: SpaceGuard,
+    file_growth: FileGrowth,
     blob_pressure: BlobPressure,
     encryption: Option<Arc<RocksEncryption>>,
     incoming: Arc<RocksIncoming>,
@@ -179,6 +183,7 @@ impl RocksEngine {
             deletions: Deletions::in_files(&files),
             old_files: OldFiles::among(&files),
             guard,
+            file_growth: FileGrowth::default(),
             blob_pressure: BlobPressure::default(),
             encryption: encryption.transpose()?.map(Arc::new),
             incoming: Arc::new(incoming),
@@ -394,6 +399,7 @@ impl Engine for RocksEngine {
     }
 
     fn fit_compactions(&self) -> u64 {
+        self.file_growth.fit(&self.database, &self.options);
         self.blob_pressure.update(&self.database, |cf| self.pass_bytes(cf));
         // The limiter tunes itself down within one pause, but up only slowly. It must not cause a backlog.
         if self.write_pressure() > 0.0 {

@@ -39,6 +39,8 @@ const STOP_FACTOR: u64 = 4;
 const BLOB_READAHEAD_BYTES: u64 = 256 << 10;
 /// The last of RocksDB's levels, with its default number of them.
 pub(super) const LAST_LEVEL: u64 = 6;
+/// How much larger the files of a level are than those of the level above; see [`upper_file_bytes`].
+pub(super) const FILE_BYTES_MULTIPLIER: i32 = 2;
 /// Bloom filter bits per key: 1 % false positives.
 const BLOOM_BITS: f64 = 10.0;
 /// Fraction of a memtable used for its bloom filter, if it has one: over 10 bits per row.
@@ -131,7 +133,7 @@ pub(crate) fn named(families: &[Options]) -> Vec<ColumnFamilyDescriptor> {
 
 /// The size of the files that compactions write to the first two levels below level 0. It doubles with each further
 /// level. Short-lived files are small, because a disk mounted with `discard` stalls while a file is deleted.
-fn upper_file_bytes(options: &EngineOptions) -> u64 {
+pub(super) fn upper_file_bytes(options: &EngineOptions) -> u64 {
     options.data_memtable_bytes as u64 / 2
 }
 
@@ -174,7 +176,7 @@ fn family(cf: Cf, mut family: Options, options: &EngineOptions, cache: &Cache) -
         .set_hard_pending_compaction_bytes_limit(delayed_from.saturating_mul(STOP_FACTOR) as usize);
     family.set_max_bytes_for_level_base(2 * level0_files * memtable_bytes as u64);
     family.set_target_file_size_base(upper_file_bytes(options));
-    family.set_target_file_size_multiplier(2);
+    family.set_target_file_size_multiplier(FILE_BYTES_MULTIPLIER);
     if matches!(cf, Cf::Lock | Cf::Write) {
         // Point lookups here are mostly for absent keys: locks that were not written recently, and the key of a commit
         // record that is about to be written.
