@@ -112,6 +112,8 @@ class Model:
 
     def small_puts(self) -> int:
         words = f"overwrite {self.rows} -suffix /small -keys {self.keys} -workers 512"
+        # The step before may have left a backlog of compactions, which would slow the puts.
+        self.nodes.until("compactions to end", lambda: not self.compactions(), LIMIT, interval=1)
         # The first run wakes the ranges. The second is long, because each client begins by looking up all of them.
         self.nodes.run_go(5, words)
         rate: float = self.nodes.run_go(30, words)["per_s"]
@@ -119,6 +121,9 @@ class Model:
 
     def ranges(self) -> int:
         return len(self.nodes.ask("ranges"))
+
+    def compactions(self) -> int:
+        return self.nodes.metric("rocksdb_running_compactions")
 
     def log_share(self, store: int) -> float:
         return self.nodes.metric("raft_log_bytes", store) / self.nodes.metric("raft_log_budget_bytes", store)
