@@ -91,6 +91,7 @@ impl Cluster {
                 join: listen.join(","),
                 zone: (*zone).to_owned(),
                 rebuild_damaged: false,
+                scale: 1,
             });
             let start = |flags: NodeFlags| {
                 if !settings.is_empty() {
@@ -119,9 +120,8 @@ impl Cluster {
             let number = self.nodes.len();
             let start = || {
                 let data = self._directory.path().join(format!("node{number}"));
-                let (listen, http) = (free_address(), free_address());
                 let (join, zone) = (join.clone(), (*zone).to_owned());
-                Node::start(NodeFlags { data, listen, http, join, zone, rebuild_damaged: false })
+                Node::start(NodeFlags { join, zone, ..NodeFlags::alone(&data) })
             };
             let taken = |ended: &Finished| ended.stderr.contains("CW-SERVER-LISTEN");
             let mut started = start();

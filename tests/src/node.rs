@@ -27,6 +27,8 @@ pub struct NodeFlags {
     pub zone: String,
     /// `--rebuild-damaged`.
     pub rebuild_damaged: bool,
+    /// `CRIBWORK_SCALE`; 1 for a node of real sizes.
+    pub scale: u64,
 }
 
 impl NodeFlags {
@@ -34,7 +36,7 @@ impl NodeFlags {
     pub fn alone(data: &Path) -> Self {
         let listen = free_address();
         let (data, http, join) = (data.to_owned(), free_address(), listen.clone());
-        Self { data, listen, http, join, zone: String::new(), rebuild_damaged: false }
+        Self { data, listen, http, join, zone: String::new(), rebuild_damaged: false, scale: 1 }
     }
 
     /// Starts a process with these flags; it may end at once.
@@ -56,7 +58,9 @@ impl NodeFlags {
         let args =
             args.into_iter().flatten().chain(workers).chain(rebuild).chain(zone).chain(config);
         let args: Vec<&str> = ["start"].into_iter().chain(args).collect();
-        Process::start_into(beside("stdout"), beside("stderr"), &args)
+        Process::start_into(beside("stdout"), beside("stderr"), &args, |command| {
+            command.env("CRIBWORK_SCALE", self.scale.to_string());
+        })
     }
 }
 
@@ -91,6 +95,11 @@ impl Node {
     /// Passes `--rebuild-damaged` from the next start on.
     pub fn rebuild_damaged(&mut self) {
         self.flags.rebuild_damaged = true;
+    }
+
+    /// Divides the node's sizes by `scale` from the next start on.
+    pub fn scale_down(&mut self, scale: u64) {
+        self.flags.scale = scale;
     }
 
     /// Restarts it with `settings` as its configuration file.

@@ -65,8 +65,13 @@ impl Process {
     }
 
     /// Starts `cribwork` with `args`; its output is appended to the given files.
-    pub(crate) fn start_into(stdout: PathBuf, stderr: PathBuf, args: &[&str]) -> Self {
-        Self::spawn(Stdio::null(), stdout, stderr, args, |_| {})
+    pub(crate) fn start_into(
+        stdout: PathBuf,
+        stderr: PathBuf,
+        args: &[&str],
+        adjust: impl FnOnce(&mut Command),
+    ) -> Self {
+        Self::spawn(Stdio::null(), stdout, stderr, args, adjust)
     }
 
     fn spawn(

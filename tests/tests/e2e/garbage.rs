@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cribwork_client::{Client, ClientOptions};
 use cribwork_server::TokioRuntime;
-use cribwork_tests::{Cluster, Load, wait_until};
+use cribwork_tests::{Cluster, Load, http_get, wait_until};
 use cribwork_types::KeyRange;
 use tokio::runtime::Handle;
 
@@ -174,4 +174,46 @@ fn the_space_of_a_replica_that_moved_away_comes_back() {
     let (key, value) = blobs(1).remove(7);
     let client = clients.block_on(connect(&cluster));
     assert_eq!(clients.block_on(client.raw().get(key)).unwrap(), Some(value.into()));
+}
+
+/// The size of the files that hold the Raft logs of the node with this HTTP address.
+fn log_file_bytes(http: &str) -> Result<u64, String> {
+    let page = http_get(http, "/metrics")?.1;
+    let series = r#"cribwork_rocksdb_file_bytes{cf="raft"} "#;
+    let value = page.lines().find_map(|line| line.strip_prefix(series)?.parse().ok());
+    value.ok_or_else(|| format!("no series {series}"))
+}
+
+#[test]
+fn the_space_of_the_logs_for_a_returned_node_comes_back() {
+    // At this scale, the nodes compact their logs for 8 MiB of deleted entries.
+    const SCALE: u64 = 512;
+    const DEAD_BYTES_MAX: u64 = 8 << 20;
+    let mut cluster = Cluster::with_ranges(3, 1);
+    cluster.run(&["config", "set", "split_size", "256MiB"]).ok();
+    for node in cluster.nodes() {
+        node.scale_down(SCALE);
+        node.reconfigure("raft.log-bytes-max = '32GiB'");
+    }
+    cluster.wait_ready();
+    let clients = Load::new();
+    let client = clients.block_on(connect(&cluster));
+    cluster.node(2).stop("TERM");
+    for (key, value) in (1..=4).flat_map(blobs) {
+        clients.block_on(client.raw().put(key, value)).unwrap();
+    }
+    let survivors = [0, 1].map(|number| cluster.node(number).flags().http.clone());
+    for http in &survivors {
+        wait_until("the logs to be kept", LIMIT, || match log_file_bytes(http)? {
+            bytes if bytes > 2 * DEAD_BYTES_MAX => Ok(()),
+            bytes => Err(format!("they take {bytes} bytes")),
+        });
+    }
+    cluster.node(2).restart();
+    for http in &survivors {
+        wait_until("the space to come back", LIMIT, || match log_file_bytes(http)? {
+            bytes if bytes < DEAD_BYTES_MAX => Ok(()),
+            bytes => Err(format!("the logs take {bytes} bytes")),
+        });
+    }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use cribwork_engine::{Encryption, Engine, EngineError};
 use cribwork_multiraft::{DiskUsage, MultiRaft, Replica};
+use cribwork_types::scale::scaled;
 use cribwork_types::{Cf, KeyRange, RangeId, Runtime, RuntimeExt, namespace};
 use tokio_util::sync::CancellationToken;
 
@@ -48,6 +49,28 @@ const REWRITE_SPACE_MIN: u64 = 4 << 30;
 const LOGS_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// The same while the disk is full.
 const FULL_LOGS_INTERVAL_MIN: Duration = Duration::from_secs(10);
+/// The logs are compacted once their deleted entries have grown by this much, and by more than the live ones take. While
+/// all members are up, RocksDB's own compactions leave less.
+const DEAD_LOG_BYTES_MIN: u64 = 4 << 30;
+
+/// Notices when the long logs for a member that was down have been deleted. They fill several levels, and their
+/// tombstones are too small to start a flush or a compaction.
+#[derive(Default)]
+struct DeadLogs {
+    /// The lowest estimate of the dead bytes since the last compaction. A compaction that frees nothing is not repeated.
+    floor_bytes: u64,
+}
+
+impl DeadLogs {
+    /// Records the size of the logs' files and of their live entries. Returns true if a compaction is due.
+    fn observe(&mut self, file_bytes: u64, live_bytes: u64) -> bool {
+        let dead_bytes = file_bytes.saturating_sub(live_bytes);
+        let new_bytes = dead_bytes.saturating_sub(self.floor_bytes);
+        let is_due = new_bytes >= scaled(DEAD_LOG_BYTES_MIN).max(live_bytes);
+        self.floor_bytes = if is_due { dead_bytes } else { self.floor_bytes.min(dead_bytes) };
+        is_due
+    }
+}
 
 /// The deletions in one local range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,6 +126,7 @@ impl Compaction {
         let (mut deletions, mut unchecked) = (BTreeMap::new(), Unchecked::default());
         // Whether the logs may hold garbage, and when they were last compacted.
         let (mut logs_due, mut logs_at) = (false, None::<Duration>);
+        let mut dead_logs = DeadLogs::default();
         let mut is_rewriting_paused = false;
         loop {
             self.runtime.sleep(if self.is_short_of_space() { FULL_PERIOD } else { PERIOD }).await;
@@ -131,6 +155,7 @@ impl Compaction {
             if let Some(encryption) = self.engine.encryption() {
                 self.maintain_encryption(&*encryption, &mut is_rewriting_paused).await;
             }
+            logs_due |= dead_logs.observe(self.log_file_bytes(), self.multi.log_bytes());
             let interval = if is_full { FULL_LOGS_INTERVAL_MIN } else { LOGS_INTERVAL_MIN };
             if logs_due && logs_at.is_none_or(|at| self.runtime.now() >= at + interval) {
                 (logs_due, logs_at) = (false, Some(self.runtime.now()));
@@ -250,6 +275,11 @@ impl Compaction {
         }
     }
 
+    fn log_file_bytes(&self) -> u64 {
+        let families = self.engine.statistics().into_iter().flat_map(|it| it.families);
+        families.filter(|family| family.cf == Cf::Raft).map(|family| family.file_bytes).sum()
+    }
+
     /// Deleted values also passed through the Raft logs and the write-ahead log. Both are bounded, but an idle
     /// store never reaches their bounds.
     fn shrink_logs(&self) -> Result<bool, EngineError> {
@@ -297,6 +327,19 @@ impl Compaction {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn logs_are_compacted_once_for_each_large_deletion() {
+        let mut logs = DeadLogs::default();
+        let mut is_due =
+            |file_gib: u64, live_gib: u64| logs.observe(file_gib << 30, live_gib << 30);
+        assert!(!is_due(3, 0), "RocksDB leaves that much by itself");
+        assert!(!is_due(100, 60), "most entries are still needed");
+        assert!(is_due(100, 40));
+        assert!(!is_due(100, 40), "the compaction has freed nothing");
+        assert!(!is_due(40, 40));
+        assert!(is_due(40, 0));
+    }
 
     #[test]
     fn a_compaction_waits_for_deletions_to_end_and_for_its_interval() {
