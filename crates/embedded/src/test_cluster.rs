@@ -7,7 +7,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use cribwork_client::{Client, ClientOptions, Database};
-use cribwork_server::{Config, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime};
+use cribwork_server::{
+    Config, ExtraConfig, Node, NodeOptions, RunningNode, TokioRuntime, tokio_runtime,
+};
 use cribwork_types::RuntimeExt;
 use tokio::sync::oneshot;
 
@@ -80,7 +82,8 @@ fn run(report: oneshot::Sender<io::Result<(Database, String)>>, stopped: oneshot
         };
     let runtime = TokioRuntime::new(tokio.handle().clone());
     tokio.block_on(Box::pin(async {
-        let node = match Node::start(options(directory.path(), &runtime)).await {
+        let options = options(directory.path(), &runtime);
+        let node = match Node::start_standalone(options, ExtraConfig::default()).await {
             Ok(node) => node,
             Err(error) => return drop(report.send(Err(io::Error::other(error)))),
         };
@@ -111,6 +114,5 @@ async fn initialise(node: &RunningNode) -> io::Result<Database> {
     // Over gRPC: a direct handle would keep the store open for as long as any clone of the database exists.
     let options = ClientOptions::new([node.advertised()]);
     let client = Client::connect(options, node.runtime()).await.map_err(io::Error::other)?;
-    client.admin().config("replication_factor", Some("1")).await.map_err(io::Error::other)?;
     Ok(client.into())
 }

@@ -1,7 +1,7 @@
 //! How a node starts: `cribwork dev`, its first log lines, and logs in JSON.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cribwork_tests::{Finished, Process, run, wait_until};
 use serde_json::Value;
@@ -50,6 +50,25 @@ fn dev_serves_without_init_and_restarts_on_its_data() {
 
     let node = spawn("dev", directory.path(), &[]);
     assert_eq!(ask(&endpoint_of(&node), &["txn", "get", "greeting"])["value"], "hello");
+    stop(node);
+}
+
+#[test]
+fn dev_has_one_replica_after_a_kill_in_its_first_start() {
+    let directory = TempDir::new().unwrap();
+    let mut node = spawn("dev", directory.path(), &[]);
+    // `wait_until` would pause for longer than the rest of the start takes.
+    let begun = Instant::now();
+    while !node.stderr().contains("initialised") {
+        assert!(begun.elapsed() < LIMIT, "the node is not initialised:\n{}", node.stderr());
+        std::thread::yield_now();
+    }
+    node.kill9();
+
+    let node = spawn("dev", directory.path(), &[]);
+    let endpoint = endpoint_of(&node);
+    let get = ["config", "get", "replication_factor", "--output", "json", "--endpoints", &endpoint];
+    assert_eq!(run(&get, LIMIT).json()[0]["value"], "1");
     stop(node);
 }
 

@@ -39,9 +39,7 @@ pub(crate) fn run(global: &Global, command: Serve) -> Result<(), Failure> {
     let in_file = || LogFormat::in_file(flags.node.config.as_deref()?).map(LogStyle::from);
     let (style, ended) = match settings(global, &flags) {
         Ok(settings) if flags.print_config => return print(&settings, global.output),
-        Ok(settings) => {
-            (Some(settings.config.log.format.into()), start(global, settings, bootstrap))
-        }
+        Ok(settings) => (Some(settings.config.log.format.into()), start(settings, bootstrap)),
         Err(failure) => (global.log_format.or_else(in_file), Err(failure)),
     };
     match ended {
@@ -70,7 +68,7 @@ fn print(settings: &Settings, format: Format) -> Result<(), Failure> {
 }
 
 /// Runs a node until it receives a shutdown signal.
-fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
+fn start(mut settings: Settings, bootstrap: Bootstrap) -> Result<(), Failure> {
     let config = &settings.config;
     if bootstrap == Bootstrap::SingleNode {
         dev::check(config)?;
@@ -86,7 +84,7 @@ fn start(global: &Global, mut settings: Settings, bootstrap: Bootstrap) -> Resul
     let tokio =
         tokio_runtime(config.workers).map_err(|error| Failure::system("runtime", &error))?;
     let runtime = TokioRuntime::new(tokio.handle().clone());
-    let served = tokio.block_on(serve(global, settings, bootstrap, &runtime));
+    let served = tokio.block_on(serve(settings, bootstrap, &runtime));
     // The runtime's tasks and threads hold the store, which closes when the last of them ends.
     drop(tokio);
     if !runtime.join_workers(WORKER_EXIT_TIMEOUT) {
@@ -137,7 +135,6 @@ fn raise_open_file_limit() {
 }
 
 async fn serve(
-    global: &Global,
     settings: Settings,
     bootstrap: Bootstrap,
     runtime: &TokioRuntime,
@@ -153,8 +150,14 @@ async fn serve(
     let mut hangups = has_certificates.then(hangups).transpose()?;
     let options = NodeOptions { runtime: Arc::new(runtime.clone()), ..NodeOptions::new(config) };
     let mut exporter = traces::exporter(&extra.trace, options.runtime.clone())?;
+    let starting = async {
+        match bootstrap {
+            Bootstrap::Wait => Node::start_with(options, extra.clone()).await,
+            Bootstrap::SingleNode => Node::start_standalone(options, extra.clone()).await,
+        }
+    };
     let node = tokio::select! {
-        started = Node::start_with(options, extra.clone()) => started?,
+        started = starting => started?,
         () = signals.next() => return Ok(()),
     };
     console.mount(&node.handle());
@@ -166,7 +169,7 @@ async fn serve(
     let prepare = async {
         match bootstrap {
             Bootstrap::Wait => Ok(()),
-            Bootstrap::SingleNode => dev::prepare(&node, paths, global.init_timeout()).await,
+            Bootstrap::SingleNode => dev::prepare(&node).await,
         }
     };
     let reload = async {

@@ -98,7 +98,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cribwork_multiraft::{MultiRaft, Replica};
-use cribwork_placement::BootstrapPlan;
+use cribwork_placement::{BootstrapPlan, ReplicationFactor};
 use cribwork_rpc::{AddressBook, HybridClock, PeerClients, ServerError};
 use cribwork_types::{ClusterId, RangeId, Runtime, StoreId};
 use parking_lot::Mutex;
@@ -152,6 +152,8 @@ pub struct PlacementDriverParts {
 
 struct Inner {
     parts: PlacementDriverParts,
+    /// The replication factor of a new cluster, in place of the default.
+    first_factor: Option<ReplicationFactor>,
     /// Present while this node is the placement leader.
     state: Mutex<Option<LeaderState>>,
     /// The oracle of that state, which timestamp requests reach without the state's lock.
@@ -186,11 +188,21 @@ pub struct PlacementDriver {
 impl PlacementDriver {
     /// Creates the driver and spawns its background task, which ends when the last clone is dropped.
     pub fn new(parts: PlacementDriverParts) -> Self {
+        Self::with_first_factor(parts, None)
+    }
+
+    /// As [`Self::new`]. If this driver writes the cluster's initial rows, they set this replication factor.
+    #[doc(hidden)]
+    pub fn with_first_factor(
+        parts: PlacementDriverParts,
+        first_factor: Option<ReplicationFactor>,
+    ) -> Self {
         let runtime = parts.runtime.clone();
         let members = Mutex::new(parts.plan.placement_members.clone());
         let driver = Self {
             inner: Arc::new(Inner {
                 parts,
+                first_factor,
                 state: Mutex::new(None),
                 oracle: Mutex::new(None),
                 former_loops: Mutex::default(),

@@ -221,6 +221,11 @@ impl Settings {
         Self { set }
     }
 
+    /// The settings in which only the replication factor is set.
+    pub(super) fn of_factor(factor: ReplicationFactor) -> Self {
+        Self::new(BTreeMap::from([(REPLICATION_FACTOR.to_owned(), factor.get().to_string())]))
+    }
+
     /// The values to persist, including those that only a later build knows.
     pub(super) fn stored(&self) -> &BTreeMap<String, String> {
         &self.set

@@ -449,6 +449,8 @@ impl PlacementDriver {
         });
         let mut all: Vec<Row> = stores.collect();
         all.extend(plan.ranges.iter().map(meta_storage::range));
+        let settings = self.inner.first_factor.map(Settings::of_factor);
+        all.extend(settings.map(|settings| meta_storage::settings(settings.stored())));
         all.push(meta_storage::ids(&plan.ids));
         all.push(meta_storage::cluster(plan.cluster.get()));
         all

@@ -93,11 +93,29 @@ impl Node {
         options: NodeOptions,
         extra: ExtraConfig,
     ) -> Result<RunningNode, ServerError> {
+        Self::start_as(options, extra, false).await
+    }
+
+    /// As [`Node::start_with`]. A new cluster of only this node has the replication factor 1 from its first moment, so
+    /// its ranges never count as under-replicated.
+    #[doc(hidden)]
+    pub async fn start_standalone(
+        options: NodeOptions,
+        extra: ExtraConfig,
+    ) -> Result<RunningNode, ServerError> {
+        Self::start_as(options, extra, true).await
+    }
+
+    async fn start_as(
+        options: NodeOptions,
+        extra: ExtraConfig,
+        is_standalone: bool,
+    ) -> Result<RunningNode, ServerError> {
         let (unsupervised, failed) = (options.runtime.clone(), CancellationToken::new());
         let runtime = Supervisor::wrap(unsupervised.clone(), failed.clone());
         let on_fatal = options.on_fatal.clone();
-        let node =
-            Self::open(NodeOptions { runtime, ..options }, extra, (unsupervised, failed)).await?;
+        let options = NodeOptions { runtime, ..options };
+        let node = Self::open(options, extra, is_standalone, (unsupervised, failed)).await?;
         node.stop_on_panic(on_fatal);
         if let Err(error) = node.enter_cluster().await {
             node.stop_serving().await;
@@ -110,6 +128,7 @@ impl Node {
     async fn open(
         options: NodeOptions,
         extra: ExtraConfig,
+        is_standalone: bool,
         supervision: Supervision,
     ) -> Result<RunningNode, ServerError> {
         let NodeOptions { config, runtime, network, .. } = options;
@@ -173,6 +192,7 @@ impl Node {
             is_member: watch::Sender::new(false),
             runtime: runtime.clone(),
             config,
+            is_standalone,
         });
         start_guard(&state)?;
         Ok(start_servers(&state, grpc, http, ports, health_service, supervision))

@@ -13,7 +13,7 @@ use cribwork_pd::{
     AdminService, CursorService, InternalKvClient, PdService, PlacementDriver,
     PlacementDriverParts, PlacementMetrics,
 };
-use cribwork_placement::BootstrapPlan;
+use cribwork_placement::{BootstrapPlan, ReplicationFactor};
 use cribwork_proto::cribwork::lineage::lineage_server::LineageServer;
 use cribwork_rpc::{AddressBook, ServerError};
 use cribwork_transport::{PeerIdentity, Transport, TransportMetrics, TransportOptions};
@@ -158,7 +158,9 @@ fn open_placement(
     plan: BootstrapPlan,
     multi: &MultiRaft,
 ) -> PlacementDriver {
-    PlacementDriver::new(PlacementDriverParts {
+    let is_alone = node.is_standalone && plan.stores.len() == 1;
+    let first_factor = ReplicationFactor::new(1).ok().filter(|_| is_alone);
+    let parts = PlacementDriverParts {
         store: identity.store,
         cluster: identity.cluster,
         plan,
@@ -168,7 +170,8 @@ fn open_placement(
         addresses: node.addresses.clone(),
         peers: node.peers.clone(),
         metrics: PlacementMetrics::register(&mut node.registry.lock()),
-    })
+    };
+    PlacementDriver::with_first_factor(parts, first_factor)
 }
 
 /// Starts serving clients.

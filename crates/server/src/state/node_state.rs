@@ -45,6 +45,8 @@ pub type FatalHook = Arc<dyn Fn(EngineError) + Send + Sync>;
 /// The state of one node.
 pub(crate) struct NodeState {
     pub(crate) config: NodeSettings,
+    /// True if a new cluster of only this node gets the replication factor 1.
+    pub(crate) is_standalone: bool,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) records: Arc<NodeRecords>,

@@ -1,10 +1,7 @@
 //! What `dev` adds to `start`: the node initialises a single-node cluster, and serves the etcd API.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use cribwork_client::tls::{Paths, TlsDial};
-use cribwork_client::{AdminClient, ClientOptions};
 use cribwork_server::{Config, EtcdConfig, RunningNode};
 use cribwork_types::namespace::Name;
 
@@ -45,23 +42,9 @@ pub(super) fn check(config: &Config) -> Result<(), Failure> {
 }
 
 /// Initialises the node if its store is empty, and prints a status line once it is ready.
-pub(super) async fn prepare(
-    node: &RunningNode,
-    paths: Option<Paths>,
-    timeout: Duration,
-) -> Result<(), Failure> {
+pub(super) async fn prepare(node: &RunningNode) -> Result<(), Failure> {
     if node.identity().is_none() {
         node.init(1).await?;
-        node.wait_ready().await;
-        // With the default replication factor, every range would count as under-replicated.
-        let admin = match paths.map(TlsDial::new).transpose()? {
-            // The certificate covers the advertised host, but perhaps not the bound one.
-            Some(tls) => AdminClient::from_tls(ClientOptions::new([node.advertised()]), tls)?,
-            None => {
-                AdminClient::new(ClientOptions::new([node.grpc_addr().to_string()]), node.runtime())
-            }
-        };
-        admin.with_timeout(timeout).config("replication_factor", Some("1")).await?;
     }
     node.wait_ready().await;
     let endpoint = node.advertised();
