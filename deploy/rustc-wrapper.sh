@@ -12,9 +12,10 @@ fi
 # libraries that they link, and the binaries under test, stay optimised. Cargo's profiles cannot make that distinction.
 if [[ " $* " == *" --test "* && " $* " == *" opt-level=1 "* ]]; then
   set -- "$@" -C opt-level=0
-# The test build's optimised crates compile faster with less inlining and LLVM's simpler instruction selection.
+# The test build's optimised crates compile faster with less inlining and LLVM's simpler instruction selection. That
+# drops some of the markers of a variable's lifetime, so stack colouring would give two live variables one slot.
 elif [[ " $* " == *" opt-level=1 "* && " $* " == *" debug-assertions=on "* ]]; then
-  set -- "$@" -C 'llvm-args=-inline-threshold=20 -inlinehint-threshold=50 -fast-isel'
+  set -- "$@" -C 'llvm-args=-inline-threshold=20 -inlinehint-threshold=50 -fast-isel -no-stack-coloring'
 fi
 # One codegen unit takes a third less CPU time than sixteen, and other crates keep the cores busy. An incremental
 # build needs its many small units.
