@@ -55,9 +55,11 @@ stage() {
   install -Dm644 -t "$share/doc/cribwork" LICENSE docs/*.md
   install -Dm644 -t "$share/doc/cribwork/reference" docs/reference/*.md
   install -Dm644 -t "$share/doc/cribwork/images" docs/images/*
-  # In a package the changelog is beside the guides, and not above them.
+  # In a package, these two pages are beside the guides.
   sed 's|](docs/|](|g' CHANGELOG.md >"$share/doc/cribwork/CHANGELOG.md"
-  sed -i 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' "$share"/doc/cribwork/{,reference/}*.md
+  sed 's|](\.\./docs/|](|g' deploy/README.md >"$share/doc/cribwork/deployment.md"
+  sed -i -e 's|\.\./CHANGELOG\.md|CHANGELOG.md|g' -e 's|\.\./deploy/README\.md|deployment.md|g' \
+    "$share"/doc/cribwork/{,reference/}*.md
   console_licences | python3 deploy/notices.py >"$share/doc/cribwork/THIRD-PARTY-NOTICES"
 }
 

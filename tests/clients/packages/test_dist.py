@@ -85,6 +85,15 @@ def test_the_changelog_and_the_manual_link_to_each_other(unpacked: Path) -> None
         assert [link for link in checked if not (page.parent / link).is_file()] == [], name
 
 
+def test_the_manual_links_to_the_steps_for_systemd(unpacked: Path) -> None:
+    manual = unpacked / "share/doc/cribwork"
+    assert "](deployment.md#tls)" in (manual / "install.md").read_text()
+    assert [page.name for page in manual.rglob("*.md") if "deploy/README.md" in page.read_text()] == []
+    links = re.findall(r"\]\(([^)#]+\.md)", (manual / "deployment.md").read_text())
+    assert links
+    assert [link for link in links if not (manual / link).is_file()] == []
+
+
 def test_the_notices_cover_rust_c_and_javascript(unpacked: Path) -> None:
     notices = (unpacked / "share/doc/cribwork/THIRD-PARTY-NOTICES").read_text()
     for expected in "\nopenraft ", "Tokio Contributors", "The LevelDB Authors", "LZ4 Library", "\npreact ", "\nuplot ":
