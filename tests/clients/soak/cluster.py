@@ -1,4 +1,4 @@
-"""Five nodes with little memory, whose histories reach their full size within minutes, and whose disks can stall."""
+"""Five encrypted nodes with little memory, whose histories reach their full size in minutes, and whose disks stall."""
 
 import os
 from collections.abc import Sequence
@@ -21,7 +21,8 @@ class SoakCluster(Cuttable, Sickly, SecureSite):
         super().__init__(directory, stores=STORES)
 
     def start(self, store: int, binary: str | None = None, flags: Sequence[str] = ()) -> None:
-        super().start(store, binary, ["--memory", f"{MEMORY_MIB}MiB", *flags])
+        key = ["--encryption-key-command", f"printf %064d {store}"]
+        super().start(store, binary, ["--memory", f"{MEMORY_MIB}MiB", *key, *flags])
 
     def command(self, user: str, *arguments: str) -> list[str]:
         """Return a user's command, with the default timeouts."""

@@ -13,6 +13,7 @@ from soak.bulk import Bulk
 from soak.cluster import SETTINGS, SoakCluster
 from soak.faults import Faults
 from soak.followers import Backup, Comparisons, Feed
+from soak.jobs import Jobs
 from soak.kubernetes import Watcher, Writer
 from soak.samples import Samples
 from soak.workloads import MODES, Balanced, Bank, RawKeys
@@ -41,12 +42,14 @@ class Soak:
             RawKeys(cluster, stack, seconds),
             *(Balanced(language, cluster, stack, seconds, balancer) for language in PROGRAMS),
         ]
+        self.jobs = Jobs(cluster)
         self.backup = Backup(cluster, stack, seconds)
         self.writer = Writer(self._server)
         self._watcher = Watcher(self._server, self.writer)
         self.comparisons = Comparisons(cluster, self.backup, seconds)
         self.faults = Faults(cluster, seed, seconds)
-        loads: list[Activity] = [*self._rounds, self.bulk, self.writer, self._watcher, self._feed, self.backup]
+        self._writers: list[Activity] = [*self._rounds, self.bulk, self.jobs, self.writer]
+        loads = [*self._writers, self._watcher, self._feed, self.backup]
         self.loads = {load.name: load for load in loads}
         self.samples = Samples(cluster, {"feed": self._feed.process.pid, "backup": self.backup.process.pid}, loads)
         # Kubernetes' objects, and the longest pause of each load, at the end.
@@ -80,7 +83,7 @@ class Soak:
     def _finish(self) -> None:
         """End the faults, then the writers, and then their followers."""
         self.comparisons.stopping.set()
-        for activity in (self.faults, *self._rounds, self.bulk, self.writer, self._watcher, self._feed):
+        for activity in (self.faults, *self._writers, self._watcher, self._feed):
             activity.finish()
         self.comparisons.finish()
         with self.writer.recording(), self._server_stack:

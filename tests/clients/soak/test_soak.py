@@ -25,7 +25,7 @@ from tls.secure import DENIED
 
 SECONDS = int(os.environ.get("SOAK_SECONDS", "3600"))
 SEED = int(os.environ.get("SOAK_SEED", "1"))
-LOADS = [*MODES, "raw", *PROGRAMS, "bulk", "kubernetes", "watch", "feed", "backup"]
+LOADS = [*MODES, "raw", *PROGRAMS, "bulk", "jobs", "kubernetes", "watch", "feed", "backup"]
 PAUSE_MAX = 10
 # The nodes, two full backups, the restored cluster and `disk_reserve` take this many times the data of one node.
 DISK_FACTOR = 13
@@ -110,6 +110,10 @@ def test_a_node_holds_its_data_within_its_memory(soak: Soak, store: int) -> None
     assert max(peaks) <= MEMORY_MIB
 
 
+def test_the_stores_are_encrypted(soak: Soak) -> None:
+    assert [node["encrypted"] for node in soak.cluster.ask("nodes")] == [True] * len(STORES)
+
+
 def test_nothing_panics(soak: Soak) -> None:
     logs = [log for log in soak.cluster.directory.glob("*.log") if log.stem != "kube-apiserver"]
     assert [log for log in logs if b"panicked" in log.read_bytes()] == []
@@ -138,6 +142,10 @@ def test_the_keys_are_restored(soak: Soak, restored: SecureSite, space: str) -> 
 
 def test_the_bulk_data_is_restored(soak: Soak, restored: SecureSite) -> None:
     soak.bulk.check_rows(restored)
+
+
+def test_a_deadline_is_restored(soak: Soak, restored: SecureSite) -> None:
+    assert soak.jobs.deadline_in(restored) == soak.jobs.deadline_in(soak.cluster) > 0
 
 
 def test_users_and_settings_are_restored(soak: Soak, restored: SecureSite) -> None:
