@@ -21,6 +21,7 @@ SPLIT = b"k05"
 # The memcomparable encoding of SPLIT.
 BOUND = SPLIT + bytes(5) + b"\xfa"
 REFUSAL = "Error(ApiVersionNotMatched { cmd: get, storage_api_version: V1ttl, req_api_version: V1 })"
+V2_REFUSAL = 'Error(InvalidKeyRangeMode { cmd: scan, storage_api_version: V2, range: (Some("00"), None) })'
 
 
 class StandIn:
@@ -34,6 +35,7 @@ class StandIn:
         self.version = "8.5.0"
         # The status with which the store refuses its stream, if it does.
         self.refusal: Any = None
+        self.has_api_v2 = False
         self.has_commits = False
         self.safe_point = 0
         self.faults: list[str] = []
@@ -103,6 +105,8 @@ class StandIn:
         if kind == "Get":
             is_served = self.ttls is None or self.version < "6"
             return {"not_found": True} if is_served else {"error": {"abort": REFUSAL}}
+        if kind == "Scan" and self.has_api_v2:
+            return {"error": {"abort": V2_REFUSAL}}
         if kind == "Scan" and self.ttls is not None:
             self.scanned.append(request.start_key)
             return {"error": {"abort": REFUSAL}}

@@ -136,6 +136,12 @@ def test_a_final_refusal_is_not_repeated_and_blocks_no_other_import(cluster: Clu
     assert copy(cluster, tikv, "--raw")["written"] == 1
 
 
+def test_transactional_keys_of_api_v2_need_a_keyspace(cluster: Cluster, tikv: StandIn) -> None:
+    tikv.has_api_v2 = True
+    with pytest.raises(CommandFailed, match="so pass --tikv-keyspace NAME"):
+        copy(cluster, tikv, "--txn")
+
+
 def test_a_permanent_error_is_not_retried(cluster: Cluster, tikv: StandIn) -> None:
     tikv.refusal = grpc.StatusCode.PERMISSION_DENIED
     for api in ("--txn", "--raw"):

@@ -57,6 +57,11 @@ pub(super) fn failure(name: &str, error: ClientError) -> TransferError {
             "a TiKV with TTLs has only raw keys, so pass --raw; with API V2, pass --tikv-keyspace";
         failure.hint = Some(hint.to_owned());
     }
+    // With API V2, TiKV accepts transactions outside a keyspace only on TiDB's keys.
+    if name == TIKV && failure.message.contains("InvalidKeyRangeMode") {
+        let hint = "TiKV runs with API V2, so pass --tikv-keyspace NAME, usually DEFAULT";
+        failure.hint = Some(hint.to_owned());
+    }
     TransferError { message: format!("{name}: {}", failure.message), ..failure }
 }
 
