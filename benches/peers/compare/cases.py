@@ -11,8 +11,20 @@ GO_TRANSFER = "go-transfer"
 # Orders through Cribwork's Go client, and through client-go. TiKV runs both through client-go.
 ORDER = "order"
 GO_ORDER = "go-order"
+# Transfers and reading transactions through Cribwork's Go client. TiKV runs them through client-go.
+NATIVE_TRANSFER = "native-transfer"
+NATIVE_READ = "native-read"
+GO_READ = "go-read"
+# Raw calls through client-go.
+GO_PUT = "go-put"
+GO_GET = "go-get"
+GO_SCAN = "go-scan"
+GO_FAILOVER = "go-failover"
+NATIVE_LOADS = (NATIVE_READ, NATIVE_TRANSFER, ORDER)
+RAW_LOADS = (GO_PUT, GO_GET, GO_SCAN)
 # The workloads of the Go program in tests/clients/go/load.
-GO_LOADS = (GO_TRANSFER, ORDER, GO_ORDER)
+GO_LOADS = (*RAW_LOADS, GO_FAILOVER, GO_READ, GO_TRANSFER, GO_ORDER, *NATIVE_LOADS)
+WITH_ACCOUNTS = (*BANK, GO_TRANSFER, NATIVE_TRANSFER, GO_READ, NATIVE_READ)
 TIKV = "tikv"
 # As a peer, this stands for Cribwork's own nodes under client-go.
 CLIENT_GO = "client-go"
@@ -21,7 +33,7 @@ SCAN = "scan"
 # Puts after the ranges have quiesced.
 WAKE = "wake"
 # Workloads that change the cluster, so that each run needs a new one. Their size ends a run, not the duration.
-ON_NEW_CLUSTER = ("sustained", "presplit")
+ON_NEW_CLUSTER = ("sustained", "presplit", GO_FAILOVER)
 # Single requests of the etcd v3 API over all keys.
 BULK = ("api-count", "api-list", "api-pages", "api-delete", "api-delete-prev", "api-delete-watched", "api-revoke")
 # Workloads that reach every system through the etcd v3 API.
@@ -47,13 +59,13 @@ PEERS = {
     "transfer": ("postgres", "etcd", "etcd-debian"),
     "pessimistic": ("postgres",),
     "one-shot": ("postgres",),
-    GO_TRANSFER: (TIKV,),
-    ORDER: (TIKV, CLIENT_GO),
-    GO_ORDER: (TIKV,),
+    "sustained": (),
+    "presplit": (),
+    **dict.fromkeys(GO_LOADS, (TIKV,)),
+    **dict.fromkeys(NATIVE_LOADS, (TIKV, CLIENT_GO)),
     WAKE: (),
     SCAN: (),
     **dict.fromkeys(YCSB, ("etcd", "etcd-debian")),
-    **dict.fromkeys(ON_NEW_CLUSTER, ()),
     **dict.fromkeys(API, ("etcd", "etcd-debian")),
     FILL: (),
     APPEND: (ADD, "postgres"),
@@ -74,6 +86,12 @@ ETCDS = "peers=etcd+etcd-debian"
 API_LOADS = ("api-put", "api-swap", "api-get", "api-watch,workers=1", "api-watch,workers=1000")
 # The rows of the last take eight times the size of its block cache.
 ENCRYPTED_LOADS = ("transfer", "put", "sustained,kib=16,mib=1024", f"{SCAN},keys=300000,memory=1024")
+TIKV_LOADS = (
+    *(GO_PUT, GO_GET, f"{GO_SCAN},workers=16", GO_READ, NATIVE_READ),
+    *(f"{work},workers={count}" for work in (GO_TRANSFER, NATIVE_TRANSFER, GO_ORDER, ORDER) for count in (1, 64)),
+    *(f"{work},ranges=1000" for work in (GO_PUT, NATIVE_TRANSFER)),
+    GO_FAILOVER,
+)
 # Each of these groups is one row of the performance goals.
 GOALS = {
     "bank-serializable": [f"transfer,workers={workers},peers=postgres" for workers in (16, 64)],
@@ -93,7 +111,7 @@ GROUPS = {
     "transfers": [f"transfer,ranges={r},workers={w},peers=postgres" for r in (1, 16) for w in (16, 64)],
     "orders": [f"{ORDER},workers={workers},peers={BASELINE}+{CLIENT_GO}" for workers in (1, 16, 64)],
     "orders-latency": [f"{ORDER},workers={workers},rtt=2,peers={BASELINE}" for workers in (1, 16)],
-    TIKV: [f"{work},workers={workers},peers={TIKV}" for work in GO_LOADS for workers in (1, 16, 64)],
+    TIKV: [f"{case},peers={TIKV}" for case in TIKV_LOADS],
     "latency": [f"{case},workers=16,{ETCDS}" for case in ("put,rtt=2", "transfer,rtt=2", "put,rtt=30")],
     "ycsb": [f"{work},keys=20000,peers=etcd" for work in YCSB],
     "sustained": ["sustained,peers=baseline"],
@@ -173,8 +191,8 @@ class Case:
             clients = f"{self.workers:,} {'watcher' if self.work == 'api-watch' else 'worker'}"
             return f"{self.work}, {clients}{'s' * (self.workers != 1)}{', all nodes' * self.spread}"
         ranges = f"{self.ranges:,} range{'s' * (self.ranges != 1)}"
-        if self.work == "presplit":
-            return f"presplit, {ranges}"
+        if self.work in ("presplit", GO_FAILOVER):
+            return f"{self.work}, {ranges}"
         size = f"{written}, {self.kib:,} KiB each" if self.work == "sustained" else ranges
         if self.accounts != Case.accounts:
             size = f"{self.accounts:,} accounts in {ranges}"
@@ -199,8 +217,8 @@ def parse(text: str) -> Case:
         raise ValueError(f"{work} cannot run with rtt")
     if case.nodes != Case.nodes and work not in (FILL, "sustained"):
         raise ValueError(f"only {FILL} and sustained take nodes")
-    if case.accounts != Case.accounts and work not in (*BANK, GO_TRANSFER):
-        raise ValueError(f"only {', '.join(BANK)} and {GO_TRANSFER} take accounts")
+    if case.accounts != Case.accounts and work not in WITH_ACCOUNTS:
+        raise ValueError(f"only {', '.join(WITH_ACCOUNTS)} take accounts")
     if case.peers and work == FILL:
         raise ValueError(f"{FILL} takes no peers: it compares with the namespace before it is filled")
     for peer in case.peers:

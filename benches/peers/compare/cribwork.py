@@ -18,9 +18,10 @@ from compare.cases import (
     BANK,
     BASELINE,
     CLIENT_GO,
+    GO_FAILOVER,
     GO_LOADS,
+    NATIVE_LOADS,
     ON_NEW_CLUSTER,
-    ORDER,
     SCAN,
     WAKE,
     YCSB,
@@ -96,18 +97,16 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
 
         def on_new_cluster(_: float) -> Sample:
             with _running(binary, case, directory) as nodes:
-                return (_sustain if case.work == "sustained" else _presplit)(nodes, case)
+                return {"sustained": _sustain, "presplit": _presplit, GO_FAILOVER: _fail_over}[case.work](nodes, case)
 
         yield on_new_cluster
     elif case.work in (*GO_LOADS, *APPLICATIONS):
         with _running(binary, case, directory) as nodes:
-            # The Go program uses the keys of `workload bank`, which splits the ranges and balances the leaders.
-            nodes.workload("bank", case, 0.1)
-            servers = go_load.Servers(nodes.endpoints, nodes.pids(), directory, nodes.work)
+            servers = _split_for_go(nodes, case)
             if case.work in APPLICATIONS:
                 yield applications.Application(nodes, servers, case, case.work)
             else:
-                yield go_load.prepare(servers, case, go_load.OWN_CLIENT if case.work == ORDER else CLIENT_GO)
+                yield go_load.prepare(servers, case, go_load.OWN_CLIENT if case.work in NATIVE_LOADS else CLIENT_GO)
     else:
         with _running(binary, case, directory) as nodes:
             load = with_cpu(nodes.pids(), _load(nodes, case))
@@ -115,6 +114,22 @@ def start(binary: str, case: Case, directory: Path) -> Iterator[Load]:
             if case.work == "get" or (case.work in BANK and BASELINE in case.peers):
                 load = without_setup_cpu(load)
             yield waking.after_quiescence(nodes, case, load) if case.work == WAKE else load
+
+
+def _split_for_go(nodes: Nodes, case: Case) -> go_load.Servers:
+    """The Go program uses the keys of `workload bank`, which splits the ranges and balances the leaders."""
+    nodes.workload("bank", case, 0.1)
+    return go_load.Servers(nodes.endpoints, nodes.pids(), nodes.directory, nodes.work)
+
+
+def _fail_over(nodes: Nodes, case: Case) -> Sample:
+    """Kill a node that leads ranges. It does not lead the placement driver, just as TiKV's PD stays up."""
+    servers = _split_for_go(nodes, case)
+    leaders = {it["leader_store"] for it in nodes.ask("ranges")} & set(nodes.nodes)
+    store = min(leaders - {nodes.placement_leader()} or leaders)
+    sample = go_load.fail_over(servers, case, nodes.nodes[store].pid)
+    nodes.stop(store)
+    return sample
 
 
 def _load(nodes: Nodes, case: Case) -> Load:

@@ -50,7 +50,7 @@ def test_a_case_has_settings_and_peers():
         ("transfer,peers=postgres,rtt=2", "postgres cannot run with rtt"),
         ("api-put,rtt=2", "api-put cannot run with rtt"),
         ("api-put,nodes=1", "only api-fill and sustained take nodes"),
-        ("put,accounts=10", "only transfer, pessimistic, one-shot and go-transfer take accounts"),
+        ("put,accounts=10", "only transfer, pessimistic, one-shot, go-transfer, .* take accounts"),
         ("one-shot,peers=etcd", "not a peer for one-shot: use postgres"),
         ("put,peers=tikv", "not a peer for put: use etcd"),
         ("go-order,peers=client-go", "not a peer for go-order: use tikv"),

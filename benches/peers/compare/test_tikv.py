@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from compare import programs, tikv
+from compare import go_load, programs, tikv
 from compare.cases import Case
 from compare.sample import RETRIES
 
@@ -55,6 +55,23 @@ def test_orders_run_through_client_go_on_evenly_led_ranges(home: Path) -> None:
     actions = {arguments[0]: arguments for arguments in calls(home, "load")}
     assert sorted(actions) == ["order", "split", "stock"]
     assert [value(actions["order"], flag) for flag in ("-client", "-workers")] == ["client-go", "5"]
+
+
+def test_a_failover_kills_a_store_of_a_new_cluster(home: Path) -> None:
+    with tikv.start(Case("go-failover"), home) as load:
+        assert not still_running(home)
+        assert load(1).p50_ms == 1
+    (failover,) = (arguments for arguments in calls(home, "load") if arguments[0] == "failover")
+    assert (home / f"tikv-server.{value(failover, '-pid')}.json").exists()
+    assert not still_running(home)
+
+
+def test_gets_read_the_keys_that_were_written_before(home: Path) -> None:
+    with tikv.start(Case("go-get", keys=5000), home) as load:
+        assert load(1).peaks[go_load.PEAK_RSS] > 0
+    actions = {arguments[0]: arguments for arguments in calls(home, "load")}
+    for action in "fill", "get":
+        assert [value(actions[action], flag) for flag in ("-shape", "-keys")] == ["spread", "5000"]
 
 
 def test_the_servers_stay_on_loopback_and_report_to_nobody(home: Path) -> None:

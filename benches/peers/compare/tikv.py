@@ -4,6 +4,7 @@ import http.client
 import json
 import os
 import re
+import shutil
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -11,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from compare import go_load, programs
-from compare.cases import CLIENT_GO, Case
+from compare.cases import CLIENT_GO, GO_FAILOVER, Case
 from compare.relay import delayed
-from compare.sample import Load, output_of
+from compare.sample import Load, Sample, output_of
 from harness.ports import free_address
 from harness.process import Process
 from harness.wait import PATIENCE, wait_for
@@ -124,6 +125,25 @@ def _is_replicated(region: Any) -> bool:
 
 @contextmanager
 def start(case: Case, directory: Path) -> Iterator[Load]:
+    if case.work == GO_FAILOVER:
+        yield lambda _: _fail_over(case, directory)
+    else:
+        with _running(case, directory) as (cluster, servers):
+            yield go_load.prepare(servers, case, CLIENT_GO)
+            cluster.check_running()
+
+
+def _fail_over(case: Case, directory: Path) -> Sample:
+    """Kill one store of a new cluster."""
+    with _running(case, directory) as (cluster, servers):
+        sample = go_load.fail_over(servers, case, cluster.running[-1].pid)
+    for data in directory.glob("*/"):
+        shutil.rmtree(data)
+    return sample
+
+
+@contextmanager
+def _running(case: Case, directory: Path) -> Iterator[tuple[Servers, go_load.Servers]]:
     with ExitStack() as stack:
         cluster = Servers(stack, directory, case.rtt)
         for index in range(NODES):
@@ -139,5 +159,4 @@ def start(case: Case, directory: Path) -> Iterator[Load]:
         ranges = case.ranges + 1 if case.ranges > 1 else 1
         wait_for("PD to know the new ranges", lambda: cluster.are_replicated(ranges), POLL_INTERVAL_S)
         wait_for("TiKV's leaders to be spread evenly", cluster.spread_leaders, POLL_INTERVAL_S)
-        yield go_load.prepare(servers, case, CLIENT_GO)
-        cluster.check_running()
+        yield cluster, servers

@@ -18,6 +18,8 @@ import (
 // repeatsMax is how often a write with an unknown outcome is repeated. The reported gap includes that time.
 const repeatsMax = 3
 
+const scanRows = 50
+
 func connectRaw(o options) (*rawkv.Client, error) {
 	raw, err := client.ConnectRaw(o.endpoints, nil)
 	if err != nil {
@@ -121,6 +123,21 @@ func put(o options) (*report, error) {
 	}
 	return drive(o, func(ctx context.Context, random *rand.ChaCha8) (int, error) {
 		return 1, raw.Put(ctx, o.key(rand.N(o.keys)), o.value(random))
+	})
+}
+
+func scan(o options) (*report, error) {
+	raw, err := connectRaw(o)
+	if err != nil {
+		return nil, err
+	}
+	return drive(o, func(ctx context.Context, _ *rand.ChaCha8) (int, error) {
+		start := o.key(rand.N(o.keys))
+		keys, _, err := raw.Scan(ctx, start, o.end(), scanRows)
+		if err == nil && (len(keys) == 0 || !bytes.Equal(keys[0], start)) {
+			err = fmt.Errorf("a scan from %q does not begin with that key", start)
+		}
+		return 1, err
 	})
 }
 

@@ -6,12 +6,15 @@
 //
 //	fill        writes every key once
 //	get, put    read or write random keys for the duration
+//	scan        reads 50 rows from a random key on, for the duration
 //	overwrite   writes random keys for the duration; see also -txn, -rate and -suffix
 //	count       scans the raw keys of the prefix, and checks that they ascend
 //	transfer    moves money between -keys accounts for the duration, and checks the total; see also -client
+//	read        reads one such account in each transaction; see also -client
 //	stock       writes the rows that orders read
 //	order       places orders for the duration, and checks their number; see also -client
 //	split       divides the keys of transfers and orders into -keys ranges
+//	failover    kills the process -pid, and waits until each of those ranges accepts a put
 //	timestamps  takes one timestamp after the other, and watches the threads of the process -pid
 //
 // These use Cribwork's own Go client:
@@ -50,7 +53,8 @@ type options struct {
 
 var actions = map[string]func(options) (*report, error){
 	"fill": fill, "get": get, "put": put, "count": count, "transfer": transfer, "timestamps": timestamps,
-	"stock": stock, "order": order, "split": split, "overwrite": overwrite,
+	"stock": stock, "order": order, "split": split, "overwrite": overwrite, "scan": scan, "read": read,
+	"failover": failover,
 }
 
 func main() {
@@ -73,8 +77,8 @@ func run(arguments []string) error {
 	flags.StringVar(&security.ClusterSSLCert, "cert", "", "client-go: the user's certificate")
 	flags.StringVar(&security.ClusterSSLKey, "key", "", "client-go: the user's key")
 	flags.StringVar(&o.prefix, "prefix", "", "the start of every key")
-	flags.StringVar(&o.shape, "shape", "uuid", "what follows it: uuid or counter")
-	flags.StringVar(&o.client, "client", "client-go", "transfer, order: client-go, or cribwork for Cribwork's own Go client")
+	flags.StringVar(&o.shape, "shape", "uuid", "what follows it: uuid, counter or spread")
+	flags.StringVar(&o.client, "client", "client-go", "transfer, read, order: client-go, or cribwork for our own Go client")
 	flags.IntVar(&o.keys, "keys", 10_000, "the number of keys")
 	flags.IntVar(&o.first, "first", 0, "fill: the number of the first key to write")
 	flags.IntVar(&o.step, "step", 1, "fill: the distance between the numbers of two keys")
@@ -85,7 +89,7 @@ func run(arguments []string) error {
 	flags.BoolVar(&o.scansBeforeStart, "scan-first", false, "get, put: scan the prefix first")
 	flags.IntVar(&o.valueBytes, "value", 128, "the size of a value")
 	flags.IntVar(&o.workers, "workers", 16, "calls in flight")
-	flags.IntVar(&o.pid, "pid", 0, "timestamps: the node's process")
+	flags.IntVar(&o.pid, "pid", 0, "timestamps, failover: the node's process")
 	flags.DurationVar(&o.duration, "duration", 10*time.Second, "when to stop")
 	flags.DurationVar(&o.ttl, "ttl", 0, "insert, expire: the time to live")
 	flags.DurationVar(&o.pause, "pause", 5*time.Millisecond, "notify, queue: the pause before each write")
@@ -93,7 +97,7 @@ func run(arguments []string) error {
 		return err
 	}
 	if *endpoints == "" || min(o.keys, o.step, o.batch, o.valueBytes, o.workers) < 1 || shapes[o.shape] == nil {
-		return fmt.Errorf("it needs -endpoints, positive numbers, and the shape uuid or counter")
+		return fmt.Errorf("it needs -endpoints, positive numbers, and the shape uuid, counter or spread")
 	}
 	o.endpoints = strings.Split(*endpoints, ",")
 	config.UpdateGlobal(func(global *config.Config) { global.Security = security })

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 )
@@ -8,6 +9,11 @@ import (
 // shapes turn a key's number into what follows its prefix.
 var shapes = map[string]func(number uint64) string{
 	"counter": func(number uint64) string { return fmt.Sprintf("%012d", number) },
+	// These keys have 16 bytes, and lie in all ranges that `split` makes.
+	"spread": func(number uint64) string {
+		key := binary.BigEndian.AppendUint32([]byte("bank"), uint32(rand.NewPCG(number, number).Uint64()))
+		return string(binary.BigEndian.AppendUint64(key, number))
+	},
 	"uuid": func(number uint64) string {
 		random := rand.NewPCG(number, number)
 		high, low := random.Uint64(), random.Uint64()

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync/atomic"
 	"time"
 )
@@ -64,6 +65,26 @@ func transfer(o options) (*report, error) {
 	close(stop)
 	result.Conflicts, result.MiB = b.conflicts.Load(), 0
 	return result, errors.Join(err, <-watched, b.checkTotal())
+}
+
+// read runs transactions that read one account, and write nothing.
+func read(o options) (*report, error) {
+	b, err := openBank(o)
+	if err != nil {
+		return nil, err
+	}
+	opening := strconv.Itoa(openingBalance)
+	o.valueBytes = 0
+	return drive(o, func(ctx context.Context, _ *rand.ChaCha8) (int, error) {
+		account := b.accounts[rand.N(o.keys)]
+		_, err := b.client.update(ctx, []string{account}, func(values []string) ([]write, error) {
+			if values[0] != opening {
+				return nil, fmt.Errorf("account %q has the balance %q", account, values[0])
+			}
+			return nil, nil
+		})
+		return 1, err
+	})
 }
 
 func connectBank(o options) (bankClient, error) {
