@@ -132,9 +132,7 @@ impl Node {
         supervision: Supervision,
     ) -> Result<RunningNode, ServerError> {
         let NodeOptions { config, runtime, network, .. } = options;
-        let config = NodeSettings::from_parts(config, extra);
-        config.check()?;
-        master_keys::check_engine(&config, options.engine.is_some())?;
+        let config = checked_settings(config, extra, options.engine.is_some())?;
         let (limits, security, etcd) = (config.limits, security_of(&config), &config.etcd);
         let data_dir = options.engine.is_none().then_some(&*config.data_dir);
         let admission =
@@ -201,6 +199,18 @@ impl Node {
 
 /// The runtime that the caller has passed, and the token that a panic in one of the node's tasks cancels.
 type Supervision = (Arc<dyn Runtime>, CancellationToken);
+
+/// `has_engine` says that the caller passes an engine of its own.
+fn checked_settings(
+    config: Config,
+    extra: ExtraConfig,
+    has_engine: bool,
+) -> Result<NodeSettings, ServerError> {
+    let settings = NodeSettings::from_parts(config, extra);
+    settings.check()?;
+    master_keys::check_engine(&settings, has_engine)?;
+    Ok(settings)
+}
 
 /// A node that encrypts its store redacts keys by default, because its logs are files too.
 fn security_of(config: &NodeSettings) -> SecurityConfig {
