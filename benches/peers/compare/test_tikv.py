@@ -53,7 +53,7 @@ def test_orders_run_through_client_go_on_evenly_led_ranges(home: Path) -> None:
     assert sorted(leaders.values()) == [5, 6, 6]
     assert (sample.ops, sample.ops_per_s, sample.more) == (200, 100, {RETRIES: 0.25})
     actions = {arguments[0]: arguments for arguments in calls(home, "load")}
-    assert sorted(actions) == ["order", "split", "stock"]
+    assert sorted(actions) == ["order", "split", "stock", "timestamps"]
     assert [value(actions["order"], flag) for flag in ("-client", "-workers")] == ["client-go", "5"]
 
 

@@ -76,6 +76,17 @@ class Servers:
         members = self._ask("health") or []
         return sum(member["health"] for member in members) == NODES
 
+    def issues_timestamps(self) -> bool:
+        self.check_running()
+        load = go_load.Servers(self.endpoints, [], self._directory)
+        try:
+            load.run("timestamps", "-pid", self.running[0].pid, "-duration", "1ms")
+        except RuntimeError as error:
+            if "PD:" not in str(error):
+                raise
+            return False
+        return True
+
     def are_replicated(self, ranges_min: int) -> bool:
         """True if PD knows this many ranges, and each has a leader and a current voter on every store."""
         regions = self._regions()
@@ -149,6 +160,8 @@ def _running(case: Case, directory: Path) -> Iterator[tuple[Servers, go_load.Ser
         for index in range(NODES):
             cluster.start_pd(index)
         wait_for("PD to be healthy", cluster.is_pd_healthy, POLL_INTERVAL_S)
+        # A healthy PD may not issue timestamps yet, and a store exits if it gets none.
+        wait_for("PD to issue timestamps", cluster.issues_timestamps, POLL_INTERVAL_S)
         for index in range(NODES):
             cluster.start_store(index)
         # TiKV starts with one replica. The ranges that split from three need no snapshots.
