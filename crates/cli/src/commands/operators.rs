@@ -63,7 +63,7 @@ pub(crate) async fn replica(
     let ids = (RangeId(range), StoreId(from), StoreId(to));
     let ask = |watch| admin.move_replica(ids.0, ids.1, ids.2, watch);
     let poll = async |watch| match ask(watch).await {
-        // A new placement leader refuses the order until it has heard from the stores, and repaired a partial move.
+        // A new placement leader does not know the order, and refuses it until it has repaired a partial move.
         Err(error) if error.to_string().contains(ORDER_UNKNOWN) => {
             let waiting =
                 |why: ClientError| Progress { text: why.to_string(), ..Progress::default() };

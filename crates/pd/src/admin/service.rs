@@ -284,12 +284,18 @@ impl Admin for AdminService {
         &self,
         request: Request<MoveReplicaRequest>,
     ) -> Result<Response<Progress>, Status> {
-        let local = local!(|it, query: MoveReplicaRequest| it.driver.move_replica(&query));
+        let local = local!(|it, query: MoveReplicaRequest| {
+            it.driver.await_heartbeats().await;
+            it.driver.move_replica(&query)
+        });
         self.serve(request, local, remote!(move_replica)).await
     }
 
     async fn merge(&self, request: Request<MergeRequest>) -> Result<Response<Progress>, Status> {
-        let local = local!(|it, query: MergeRequest| it.driver.merge(&query));
+        let local = local!(|it, query: MergeRequest| {
+            it.driver.await_heartbeats().await;
+            it.driver.merge(&query)
+        });
         self.serve(request, local, remote!(merge)).await
     }
 
@@ -297,7 +303,10 @@ impl Admin for AdminService {
         &self,
         request: Request<ScatterRequest>,
     ) -> Result<Response<Progress>, Status> {
-        let local = local!(|it, query: ScatterRequest| it.driver.scatter(&query));
+        let local = local!(|it, query: ScatterRequest| {
+            it.driver.await_heartbeats().await;
+            it.driver.scatter(&query)
+        });
         self.serve(request, local, remote!(scatter)).await
     }
 

@@ -304,7 +304,7 @@ impl PlacementDriver {
     }
 
     /// Waits until a new leader has had time to receive a heartbeat from every store. Until then, it would show running
-    /// stores as down and their ranges as leaderless. Returns at once on other nodes.
+    /// stores as down and their ranges as leaderless, and cancel orders that need them. Returns at once on other nodes.
     pub async fn await_heartbeats(&self) {
         let is_awaited = |state: &LeaderState, info: &StoreInfo, now| {
             let has_reported =

@@ -1,20 +1,27 @@
 //! Admin operations and `explain`. The other stores never respond, so operators stay in progress.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cribwork_placement::{Decision, MERGE, Operator};
+use cribwork_proto::cribwork::admin::admin_server::Admin;
 use cribwork_proto::cribwork::admin::{
-    DecisionInfo, MoveReplicaRequest, RegisterRequest, ScatterRequest,
+    DecisionInfo, InitResponse, MergeRequest, MoveReplicaRequest, RegisterRequest, ScatterRequest,
 };
+use cribwork_rpc::ServerError;
 use cribwork_testkit::wait_until_blocking;
 use cribwork_types::{FeatureLevel, RangeId, StoreId};
-use tonic::Code;
+use tonic::{Code, Request};
 
 use super::harness::TestNode;
+use crate::{AdminService, InitHook};
 
 /// A cluster of four stores. The fourth joined later and has no replicas.
 fn four_stores(ranges: u32) -> TestNode {
-    let node = TestNode::first(ranges);
+    with_fourth_store(TestNode::first(ranges))
+}
+
+fn with_fourth_store(node: TestNode) -> TestNode {
     let request = RegisterRequest {
         address: "127.0.0.1:9".to_owned(),
         instance: 1,
@@ -83,6 +90,38 @@ fn a_requested_move_takes_its_first_step() {
         let explained = node.driver.explain_range(RangeId(1)).unwrap();
         says(&explained.decisions, "add a learner on store 4")
     });
+}
+
+struct Initialised;
+
+#[tonic::async_trait]
+impl InitHook for Initialised {
+    async fn init(&self, _ranges: u32) -> Result<InitResponse, ServerError> {
+        Err(ServerError::Shutdown)
+    }
+}
+
+/// Otherwise it takes the stores that have not reported yet for dead, and refuses or cancels the order.
+#[test]
+fn a_new_leader_takes_orders_once_the_stores_have_reported() {
+    let node = TestNode::paused(3, 1);
+    node.run_until("the driver leads", || node.driver.leads());
+    let node = with_fourth_store(node);
+    let admin = AdminService::new(node.driver.clone(), Arc::new(Initialised));
+    let mut orders = [
+        admin.move_replica(Request::new(move_replica(1, 2, 4, false))),
+        admin.merge(Request::new(MergeRequest { range: 2, watched: 0 })),
+        admin.scatter(Request::new(ScatterRequest { ranges: vec![1], watch: false })),
+    ];
+    for order in &mut orders {
+        let early =
+            node.wait(async { tokio::time::timeout(Duration::from_millis(100), order).await });
+        assert!(early.is_err(), "{early:?}");
+    }
+    heartbeat_all(&node);
+    let [moving, ..] = orders;
+    let progress = node.wait(moving).unwrap().into_inner();
+    assert_eq!(progress.text, "range 1: started");
 }
 
 #[test]
