@@ -15,6 +15,9 @@ use crate::channel::DENIED;
 /// Prefix of a node's error text when the outcome of a write is unknown: it may have taken effect, or may do so later.
 const UNDETERMINED: &str = "undetermined: ";
 
+/// The name of a transaction's wait in [`ClientError::Timeout`].
+pub(crate) const WAIT: &str = "wait";
+
 /// Returns [`ClientError::Unknown`] if `message` reports an unknown outcome.
 pub(crate) fn undetermined(what: &'static str, message: &str) -> Option<ClientError> {
     let why = message.strip_prefix(UNDETERMINED)?.to_owned();
@@ -327,6 +330,9 @@ impl CodedError for ClientError {
     fn hint(&self) -> &'static str {
         match self {
             ClientError::Connect { .. } => "check the endpoints and that the nodes are running",
+            ClientError::Timeout { what: WAIT, .. } => {
+                "wait again, or increase the timeout; if a key did change, run `cribwork health`"
+            }
             ClientError::Timeout { .. } => {
                 "run `cribwork health` to find the cause, or increase the timeout"
             }
@@ -369,5 +375,12 @@ mod tests {
         let key = crate::tuple::pack(&("user", -48, 1.5_f64, (true, "a\0"))).into();
         let expected = r#"key ("user", -48, 1.5, (True, "a\x00")) already exists"#;
         assert_eq!(ClientError::AlreadyExists { key }.to_string(), expected);
+    }
+
+    #[test]
+    fn a_wait_without_a_change_does_not_suggest_a_fault() {
+        let hint = |what| ClientError::Timeout { what, why: String::new() }.hint();
+        assert!(hint(WAIT).starts_with("wait again"), "{}", hint(WAIT));
+        assert!(hint("get").starts_with("run `cribwork health`"), "{}", hint("get"));
     }
 }

@@ -17,6 +17,7 @@ use super::read_txn::ReadTxn;
 use super::retry_cause::RetryCause;
 use super::txn::{Run, Txn};
 use super::watch::Watch;
+use crate::error::WAIT;
 use crate::feed::FeedOptions;
 use crate::txn::wait::{Waited, Waiting};
 use crate::{Applied, Client, ClientError, Isolation, Mode, OneShot, TransactOptions, Unmet};
@@ -161,7 +162,7 @@ impl Database {
                 let left = core.before_deadline(Duration::MAX);
                 if left.is_zero() {
                     let why = "nothing that the transaction has read has changed".to_owned();
-                    return Err(ClientError::Timeout { what: "wait", why });
+                    return Err(ClientError::Timeout { what: WAIT, why });
                 }
                 match waiting.wait(core, left).await {
                     Ok(Waited::Changed) => return Ok(()),

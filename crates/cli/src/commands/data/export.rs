@@ -57,7 +57,8 @@ pub(super) async fn export(
                 return Err(empty_source("the export", &name));
             }
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                return Err(Failure::usage(error.to_string(), "choose another --format"));
+                let hint = "--format jsonl can hold every row";
+                return Err(Failure::usage(error.to_string(), hint));
             }
             Err(error) => {
                 return Err(Failure::system(&format!("the export is incomplete: {name}"), &error));
