@@ -88,6 +88,7 @@ class Backup(Activity):
     """
 
     INTERVAL_SECONDS = 5
+    POLL_SECONDS = 1
     # The first increment after a full backup has all changes since that one began.
     CATCH_UP_INCREMENTS = 2
 
@@ -107,16 +108,19 @@ class Backup(Activity):
 
     def run(self) -> None:
         self.rest(True)
-        while not self.stopping.wait(1):
+        ends_on_increment = False
+        # In a short run, a third full backup may fall into the time that the other loads take to end.
+        while not (self.stopping.is_set() and ends_on_increment):
+            time.sleep(self.POLL_SECONDS)
             self.process.check_running()
             backups = [json.loads(it) for it in self.process.output().split("\n")[:-1] if '"timestamp":' in it]
             if len(backups) > self.operations:
                 self.newest = backups[-1]["timestamp"]
                 self.advance(len(backups) - self.operations, unix_seconds(self.newest) + self.INTERVAL_SECONDS)
             self.rest(not self._writes_increments(backups))
+            ends_on_increment = bool(backups) and backups[-1]["kind"] != "full"
         self.process.send(signal.SIGTERM)
         self.process.finish()
-        assert backups[-1]["kind"] != "full", "no increment follows the last full backup"
 
     def _writes_increments(self, backups: list[Any]) -> bool:
         fulls = [backup for backup in backups if backup["kind"] == "full"]
