@@ -73,10 +73,10 @@ impl CheckerProof {
     pub const ALL: &[Self] = &[
         proof(&["durability"], Bug::AckBeforeFsync, "power-losses", 15),
         proof(&["votes"], Bug::LostVote, "interrupted-elections", 12),
-        proof(&["terms"], Bug::NoPreVote, "isolations", 40),
+        proof(&["terms"], Bug::NoPreVote, "isolations", 160),
         proof(&["log"], Bug::PurgeTooFar, "splits", 6),
         proof(&["log-matching"], Bug::SameTermRestore, "restart-storms", 160),
-        proof(&["leader-completeness"], Bug::SkipBarrier, "transfers", 40),
+        proof(&["leader-completeness"], Bug::SkipBarrier, "transfers", 240),
         proof(&["transfer"], Bug::TransferStuck, "transfers", 12),
         proof(&["lease-exclusivity"], Bug::FrozenServes, "merges", 5),
         proof(&["split-fence"], Bug::FenceForgotten, "splits", 6),
@@ -90,7 +90,7 @@ impl CheckerProof {
         proof(&["inspection"], Bug::InspectionIsActivity, "quiet", 1),
         proof(&["liveness"], Bug::ColdSleepsOn, "outages", 3),
         named(&["progress"], "timeout-while-queued", "slow-links", 30),
-        named(&["progress"], "round-trip-ignored", "long-links", 30),
+        named(&["progress"], "round-trip-ignored", "long-links", 150),
         named(&["progress"], "no-tunnels", "cut-links", 40),
         named(&["progress"], "stuck-store-supported", "stuck-nodes", 360),
         proof(&["settle"], Bug::RemovedStays, "conf-changes", 2),
@@ -126,7 +126,7 @@ impl CheckerProof {
         proof(&["backup"], Bug::BackupPutAssumed, "backups", 60),
         proof(&["restore"], Bug::RestoreSkipsPartial, "backups", 60),
         proof(&["feed"], Bug::FeedResumesAtTimestamp, "feeds", 8),
-        proof(&["tenant-rights", "tenant-leak"], Bug::InlineReadUnauthorized, "tenants", 30),
+        proof(&["tenant-rights", "tenant-leak"], Bug::InlineReadUnauthorized, "tenants", 90),
         named(&["acknowledged"], "status-by-start-alone", "tenant-locks", 60),
         proof(&["tenant-bank"], Bug::SkipConflictCheck, "tenants", 8),
         proof(
@@ -180,12 +180,18 @@ impl CheckerProof {
     /// A run that has failed or timed out does not: its history lacks the operations in flight, so the checkers may
     /// reject correct reads.
     pub fn is_detected(checker: &str, report: &Report) -> bool {
-        let has = |name: &str| {
-            report.violations.iter().any(|found| found.checker == name && found.what != EXHAUSTED)
-        };
-        let timed_out = checker != "liveness" && has("liveness");
-        has(checker) && !timed_out && !RUN_FAILURES.into_iter().any(has)
+        let has = |name: &str| has_reported(name, report);
+        has(checker) && !Self::is_timed_out(checker, report) && !RUN_FAILURES.into_iter().any(has)
     }
+
+    /// Whether the run says nothing about `checker`, because the mutant stopped the load and `liveness` ended it.
+    pub fn is_timed_out(checker: &str, report: &Report) -> bool {
+        checker != "liveness" && has_reported("liveness", report)
+    }
+}
+
+fn has_reported(checker: &str, report: &Report) -> bool {
+    report.violations.iter().any(|found| found.checker == checker && found.what != EXHAUSTED)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
-use cribwork_sim::{CheckerProof, ProofMutant, Scenario};
+use cribwork_sim::{CheckerProof, ProofMutant, Report, Scenario};
 use parking_lot::Mutex;
 
 use super::args::{CheckersArgs, Common};
@@ -58,12 +58,13 @@ fn measure(
         ProofMutant::Bug(bug) => common.bug = Some(bug),
         ProofMutant::Named(name) => common.named_mutant = Some(name),
     }
-    let reports = Mutex::new(Vec::new());
-    for_each_seed(seeds, jobs, &common, |report| {
-        reports.lock().push(report.clone());
-        Ok(())
-    });
-    let (reports, count, mut passed) = (reports.into_inner(), seeds.1 - seeds.0, 0);
+    let (timed_out, reports): (Vec<_>, Vec<_>) =
+        run_seeds(seeds, jobs, &common).into_iter().partition(|it| is_timed_out(it, &common));
+    for report in timed_out {
+        eprintln!("{}  # timed out, so it does not count", replay(report.seed, &common)?);
+    }
+    let count = seeds.1 - seeds.0;
+    let mut passed = 0;
     for checker in &common.until {
         let (hits, misses): (Vec<_>, Vec<_>) =
             reports.iter().partition(|report| CheckerProof::is_detected(checker, report));
@@ -78,6 +79,27 @@ fn measure(
         passed += usize::from(passes);
     }
     Ok(passed)
+}
+
+fn is_timed_out(report: &Report, common: &Common) -> bool {
+    common.until.iter().all(|checker| CheckerProof::is_timed_out(checker, report))
+}
+
+/// Runs `seeds`, and one more seed for each run that times out. It runs at most twice as many seeds in all.
+fn run_seeds(seeds: (u64, u64), jobs: usize, common: &Common) -> Vec<Report> {
+    let count = seeds.1 - seeds.0;
+    let spares_end = seeds.1.saturating_add(count);
+    let reports = Mutex::new(Vec::new());
+    let mut next = seeds;
+    while next.0 < next.1 {
+        for_each_seed(next, jobs, common, |report| {
+            reports.lock().push(report.clone());
+            Ok(())
+        });
+        let counted = reports.lock().iter().filter(|it| !is_timed_out(it, common)).count();
+        next = (next.1, next.1.saturating_add(count - counted as u64).min(spares_end));
+    }
+    reports.into_inner()
 }
 
 /// Runs `seed`, and prints its violation if it has one.
