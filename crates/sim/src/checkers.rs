@@ -109,7 +109,7 @@ impl CheckerProof {
             "client-go",
             3,
         ),
-        named(&["one-shot"], "one-shot-applied-twice", "one-shots", 3),
+        named(&["one-shot"], "one-shot-applied-twice", "one-shots", 6),
         named(&["one-shot"], "receipt-ignored", "one-shots", 3),
         named(&["one-shot"], "one-phase-reads-unchecked", "one-shots", 20),
         named(&["one-shot"], "remote-reads-unchecked", "write-skew", 10),
