@@ -180,14 +180,19 @@ impl CheckerProof {
     /// A run that has failed or timed out does not: its history lacks the operations in flight, so the checkers may
     /// reject correct reads.
     pub fn is_detected(checker: &str, report: &Report) -> bool {
-        let has = |name: &str| has_reported(name, report);
-        has(checker) && !Self::is_timed_out(checker, report) && !RUN_FAILURES.into_iter().any(has)
+        has_reported(checker, report) && !has_failed(report) && !Self::is_timed_out(checker, report)
     }
 
     /// Whether the run says nothing about `checker`, because the mutant stopped the load and `liveness` ended it.
+    ///
+    /// A run that has failed is a miss instead, so that the timeout after a panic does not hide the panic.
     pub fn is_timed_out(checker: &str, report: &Report) -> bool {
-        checker != "liveness" && has_reported("liveness", report)
+        checker != "liveness" && has_reported("liveness", report) && !has_failed(report)
     }
+}
+
+fn has_failed(report: &Report) -> bool {
+    RUN_FAILURES.into_iter().any(|name| has_reported(name, report))
 }
 
 fn has_reported(checker: &str, report: &Report) -> bool {
@@ -248,13 +253,24 @@ mod tests {
         }
     }
 
+    fn report(names: &[&str], what: &str) -> Report {
+        let found = |name: &&str| Found { checker: (*name).to_owned(), what: what.to_owned() };
+        Report { violations: names.iter().map(found).collect(), ..Report::default() }
+    }
+
+    #[test]
+    fn a_timeout_excuses_neither_a_miss_nor_a_panic() {
+        let timed_out = |checker, names| CheckerProof::is_timed_out(checker, &report(names, ""));
+        assert!(timed_out("bank", &["liveness"]));
+        assert!(!timed_out("bank", &[]));
+        assert!(!timed_out("bank", &["panic", "liveness"]));
+        assert!(!timed_out("liveness", &["liveness"]));
+    }
+
     #[test]
     fn only_a_violation_in_an_intact_run_is_a_detection() {
-        let detects = |checker, names: &[&str], what: &str| {
-            let found = |name: &&str| Found { checker: (*name).to_owned(), what: what.to_owned() };
-            let violations = names.iter().map(found).collect();
-            CheckerProof::is_detected(checker, &Report { violations, ..Report::default() })
-        };
+        let detects =
+            |checker, names, what| CheckerProof::is_detected(checker, &report(names, what));
         assert!(detects("bank", &["append", "bank"], ""));
         assert!(detects("liveness", &["liveness"], ""));
         assert!(!detects("bank", &["append"], ""));

@@ -61,7 +61,7 @@ fn measure(
     let (timed_out, reports): (Vec<_>, Vec<_>) =
         run_seeds(seeds, jobs, &common).into_iter().partition(|it| is_timed_out(it, &common));
     for report in timed_out {
-        eprintln!("{}  # timed out, so it does not count", replay(report.seed, &common)?);
+        eprintln!("{}  # timed out, so it is left out", replay(report.seed, &common)?);
     }
     let count = seeds.1 - seeds.0;
     let mut passed = 0;
