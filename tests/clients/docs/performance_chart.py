@@ -10,7 +10,7 @@ DOCS = Path(__file__).resolve().parents[3] / "docs"
 PAGE = DOCS / "performance.md"
 CHART = DOCS / "images/performance.svg"
 # The sections whose first table is drawn.
-SECTIONS = ("Against etcd", "Against PostgreSQL")
+SECTIONS = ("Against TiKV", "Against etcd", "Against PostgreSQL")
 TICKS = (0.25, 0.5, 1, 2, 4, 8, 16)
 FASTER, SLOWER = "#2166ac", "#d6604d"
 
