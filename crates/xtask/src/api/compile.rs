@@ -3,7 +3,7 @@
 //! rustc is run directly on the metadata files that `cargo check` produces. A scratch package would resolve
 //! other features than the workspace does, and so compile the dependencies, RocksDB included, again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,29 +16,38 @@ use cargo_metadata::{Artifact, Message, Metadata};
 
 use super::probes::Probe;
 
-/// The metadata file or procedural macro of each crate that the probes may name.
-pub(super) type Externs = BTreeMap<String, PathBuf>;
+/// The compiled crates that rustc needs for the probes.
+#[derive(Default)]
+pub(super) struct Externs {
+    /// The metadata file or procedural macro of each crate that the probes may name.
+    pub(super) named: BTreeMap<String, PathBuf>,
+    /// Where rustc finds the crates that those depend on. Cargo gives each crate its own directory.
+    pub(super) directories: BTreeSet<PathBuf>,
+}
 
-/// Runs `cargo check` on `packages`. Returns the workspace's crates and their direct dependencies.
+/// Runs `cargo check` on `packages`. The probes may name the workspace's crates and their direct dependencies.
 pub(super) fn check_packages(metadata: &Metadata, packages: &[String]) -> anyhow::Result<Externs> {
     let output = crate::cargo::command()
         .args(["check", "--locked", "--message-format=json-render-diagnostics"])
         .args(packages.iter().map(|package| format!("--package={package}")))
+        .arg(format!("--target-dir={}", metadata.target_directory))
         .current_dir(&metadata.workspace_root)
         .stderr(Stdio::inherit())
         .output()
         .context("cannot run cargo")?;
     ensure!(output.status.success(), "the workspace does not compile");
-    let mut externs = Externs::new();
+    let mut externs = Externs::default();
     for message in Message::parse_stream(&output.stdout[..]) {
+        let Message::CompilerArtifact(artifact) = message? else { continue };
+        let directories = artifact.filenames.iter().filter_map(|file| file.parent());
+        externs.directories.extend(directories.map(PathBuf::from));
         // A library with an `.rlib` was built for a build script, and is not the one that was checked.
-        if let Message::CompilerArtifact(artifact) = message?
-            && let [file] = &artifact.filenames[..]
+        if let [file] = &artifact.filenames[..]
             && (artifact.target.is_proc_macro() || file.extension() == Some("rmeta"))
             && !artifact.target.is_bin()
             && is_direct(metadata, &artifact)
         {
-            externs.insert(artifact.target.name.replace('-', "_"), file.into());
+            externs.named.insert(artifact.target.name.replace('-', "_"), file.into());
         }
     }
     Ok(externs)
@@ -97,11 +106,9 @@ fn rustc(file: &Path, externs: &Externs) -> anyhow::Result<Result<(), String>> {
     let mut command = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
     command.args(["--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=json"]);
     command.arg("--cap-lints=allow").arg("-o").arg(file.with_extension("rmeta")).arg(file);
-    let mut directories: Vec<&Path> = externs.values().filter_map(|it| it.parent()).collect();
-    directories.dedup();
-    let directories = directories.into_iter().map(|it| ("-L", "dependency", it));
-    let externs = externs.iter().map(|(name, path)| ("--extern", name.as_str(), path.as_path()));
-    for (flag, key, path) in directories.chain(externs) {
+    let directories = externs.directories.iter().map(|it| ("-L", "dependency", it));
+    let named = externs.named.iter().map(|(name, path)| ("--extern", name.as_str(), path));
+    for (flag, key, path) in directories.chain(named) {
         let mut value = OsString::from(format!("{key}="));
         value.push(path);
         command.arg(flag).arg(value);

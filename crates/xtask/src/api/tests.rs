@@ -47,7 +47,8 @@ fn broken_by(replacements: &[(&str, &str)]) -> Vec<String> {
         .args([&library, &directory.path().join("cribwork_a.rs")])
         .status();
     assert!(status.expect("rustc runs").success());
-    let externs = [("cribwork_a".to_owned(), library)].into();
+    let named = [("cribwork_a".to_owned(), library)].into();
+    let externs = compile::Externs { named, ..Default::default() };
     let found = compile::failures(&released_probes(), &externs, directory.path()).expect("it runs");
     let names = found.iter().filter_map(|failure| failure.split(": ").next());
     let mut names: Vec<String> = names.map(|name| name.replace("cribwork_a::", "")).collect();
@@ -59,6 +60,36 @@ fn broken_by(replacements: &[(&str, &str)]) -> Vec<String> {
 fn a_release_is_compatible_with_itself() {
     assert!(released_probes().iter().all(|probe| probe.code.is_some()));
     assert_eq!(broken_by(&[]), [""; 0]);
+}
+
+#[test]
+fn probes_compile_against_a_crate_with_indirect_dependencies() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let library = format!("#![allow(warnings)] {RELEASED} pub use direct::Leaf;");
+    let packages = [
+        ("cribwork-a", "direct.path = '../direct'\n[workspace]", library.as_str()),
+        ("direct", "indirect.path = '../indirect'", "pub use indirect::Leaf;"),
+        ("indirect", "", "pub struct Leaf;"),
+    ];
+    for (name, dependencies, code) in packages {
+        let package = directory.path().join(name);
+        let manifest =
+            format!("[package]\nname = '{name}'\nedition = '2024'\n[dependencies]\n{dependencies}");
+        fs::create_dir_all(package.join("src")).expect("writable");
+        fs::write(package.join("Cargo.toml"), manifest).expect("writable");
+        fs::write(package.join("src/lib.rs"), code).expect("writable");
+    }
+    // Resolving the dependencies also writes the lock file.
+    let metadata = MetadataCommand::new()
+        .current_dir(directory.path().join("cribwork-a"))
+        .env("CARGO_TARGET_DIR", directory.path().join("target"))
+        .exec()
+        .expect("cargo reads the workspace");
+
+    let externs =
+        compile::check_packages(&metadata, &["cribwork-a".to_owned()]).expect("it compiles");
+    let found = compile::failures(&released_probes(), &externs, directory.path()).expect("it runs");
+    assert_eq!(found, [""; 0]);
 }
 
 #[test]
