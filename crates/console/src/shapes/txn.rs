@@ -5,7 +5,7 @@ use cribwork_client::{Client, ClientError, TxnRecords};
 use cribwork_proto::cribwork::txn::Trace;
 use cribwork_proto::kvrpcpb::{LockInfo, Op};
 use cribwork_types::{KeyRange, RangeId, Timestamp, tuple_text};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::escape::hex;
 use super::keys::only_key;
@@ -54,15 +54,27 @@ pub struct RecordRow<I> {
     /// Null if it is not UTF-8.
     pub key: Option<String>,
     /// The key in hexadecimal.
+    #[serde(flatten, serialize_with = "hex_and_tuple")]
     pub key_hex: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key_tuple: Option<String>,
     /// The key's range.
     pub range: I,
     /// The kind of write.
     pub kind: &'static str,
     /// For a rollback, the start timestamp.
     pub commit_ts: I,
+}
+
+/// Writes `key_hex`, and `key_tuple` if the key is a tuple. Programs build a [`RecordRow`] with a struct literal, so it
+/// cannot gain a field.
+fn hex_and_tuple<S: Serializer>(key_hex: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Key<'k> {
+        key_hex: &'k str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        key_tuple: Option<String>,
+    }
+    let key_tuple = hex::decode(key_hex).ok().and_then(|key| tuple_text::format(&key));
+    Key { key_hex, key_tuple }.serialize(serializer)
 }
 
 /// The output of `txn show`.
@@ -268,7 +280,6 @@ impl TxnScan {
         let record = |(range, record): (RangeId, Trace)| RecordRow {
             key: text(&record.key),
             key_hex: hex(&record.key),
-            key_tuple: tuple_text::format(&record.key),
             range: range.get().into(),
             kind: kind(record.op()),
             commit_ts: record.commit_ts.into(),
@@ -327,6 +338,23 @@ mod tests {
 
     fn record(key: &'static str, op: Op, commit_ts: Timestamp) -> Trace {
         Trace { key: key.into(), op: op.into(), commit_ts: commit_ts.get() }
+    }
+
+    #[test]
+    fn a_record_has_a_tuple_notation_only_if_its_key_is_a_tuple() {
+        let json = |key: &[u8]| {
+            let row =
+                RecordRow { key: None, key_hex: hex(key), range: 7, kind: "put", commit_ts: 9 };
+            serde_json::to_string(&row).expect("a row is valid JSON")
+        };
+        assert_eq!(
+            json(b"\x02a\x00"),
+            r#"{"key":null,"key_hex":"026100","key_tuple":"(\"a\",)","range":7,"kind":"put","commit_ts":9}"#
+        );
+        assert_eq!(
+            json(b"a"),
+            r#"{"key":null,"key_hex":"61","range":7,"kind":"put","commit_ts":9}"#
+        );
     }
 
     fn found(locks: Vec<LockInfo>, records: Vec<Trace>) -> TxnScan {
