@@ -141,9 +141,10 @@ mutants: test-build ## check that each mutant fails its test (ARGS="lost-vote"; 
 checkers: setup ## check that each of the simulator's checkers finds its mutant on fresh seeds
 	cargo run --profile sim -p cribwork-sim -- checkers $(or $(ARGS),--jobs 2)
 
-nightly: setup ## thousands of seeds, every mutant, the long feed, etcd, backup, network and package tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
+nightly: setup ## thousands of seeds, every mutant, the released Rust APIs, the long feed, etcd, backup, network and package tests and the audit: hours; exit code 2 if anything is wrong (ARGS="--jobs 8")
 	cargo run --profile sim -p cribwork-sim -- nightly $(ARGS)
 	PROPTEST_RNG_SEED=$(shell date +%s) $(MAKE) --no-print-directory test ARGS=
+	tests/upgrade/run.sh api
 	FEED_SECONDS=300 RESTORES=20 $(MAKE) --no-print-directory clients ARGS=feed/test_bank.py
 	NIGHTLY=1 $(MAKE) --no-print-directory clients lint ARGS="etcd backup docs gateway guides network soak"
 	$(FOR_RELEASE) NIGHTLY=1 $(MAKE) --no-print-directory clients ARGS=packages ROCKSDB=bundled
